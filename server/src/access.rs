@@ -53,8 +53,8 @@ const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop 
 pub struct Access {
     store: Arc<Store>,
     membership: Arc<Membership>,
-    /// Identifies this node in the table's timestamps. It includes the ring, because nodes of different regions can
-    /// have the same id.
+    /// Identifies this node in the user table's timestamps. It incorporates the ring's id, because nodes of different
+    /// regions can have the same node id.
     me: NodeId,
     current: RwLock<Arc<Snapshot>>,
     /// Copies of the fields of `current`, readable without its lock.
@@ -62,7 +62,7 @@ pub struct Access {
     is_open: AtomicBool,
     pending: Pending,
     table: Table<AccessTable>,
-    /// Notified when the other nodes should get a change at once.
+    /// Notified when a change should be pushed to the other nodes immediately.
     pub changed: Notify,
     pub clients: Clients,
     rates: Rates,

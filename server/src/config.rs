@@ -10,7 +10,7 @@ use wire::{Tls, TlsError, TlsFiles};
 
 pub use self::memory::{MemoryError, MemoryLimit};
 
-/// The secret of a cluster that sets none. It is public, so `status` warns about it.
+/// The default cluster secret. It is public, so `status` warns about it.
 pub const SECRET_DEFAULT: &str = "quorate-development-secret";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,30 +21,32 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The data directory; absolute in a loaded configuration. It must be on a local disk: LMDB can't work safely on network file systems.
     pub data: PathBuf,
-    /// Allows a file system that may damage or lose the data: for data that may be lost.
+    /// Allows a file system that may corrupt or lose data. Only for disposable data.
     pub any_filesystem: bool,
     /// Threads that serve connections; 0 means one per core. More than cores gains nothing: a worker never blocks for long.
     pub workers: usize,
     /// Store shards, a power of two up to 16, fixed when the data directory is created; 0 lets the store choose by the number of cores.
     /// Each has one writer thread: with more shards more writes run in parallel, but fewer share a disk flush.
     pub shards: u8,
-    /// Most bytes of disk the store may take; 0 means that only the disk limits it. Writes are refused before it is reached.
+    /// Maximum disk space for the store; 0 means that only the disk limits it. Writes are refused before it is reached.
     pub max_bytes: u64,
-    /// Memory for records that were read or written lately; 0 means a sixteenth of what this process may use.
+    /// Size of the cache of recently read or written records; 0 means a sixteenth of the process's memory limit.
     pub cache_bytes: u64,
-    /// Memory for the latest changes, to which a watch can go back after an interruption; 0 means that nobody can watch.
+    /// Size of the buffer of recent changes, from which a watch (a client's stream of writes) can resume after an
+    /// interruption; 0 disables watches.
     pub watch_bytes: u64,
-    /// Not a setting: the node finds it when it starts, and derives the default sizes of its buffers from it.
+    /// Not a setting: the memory limit, detected at startup. The default buffer sizes are derived from it.
     pub memory: MemoryLimit,
     /// Not a setting: `serve --compact` asks for all data files to be compacted before the node serves.
     pub compact_at_startup: bool,
-    /// Not a setting: a local cluster starts all founders from one executable.
+    /// Not a setting: true in a local cluster, whose initial members (founders) all run the same executable.
     pub founders_have_same_release: bool,
     /// Whether a busy worker polls for a moment before it sleeps.
     pub busy_poll: bool,
     /// Whether background writes pause while there are other clients.
     pub pace_bulk_writes: bool,
-    /// Longest value in bytes, up to 16 MiB. Keep larger data in a blob store, and its address here. The same on all nodes.
+    /// Maximum value size in bytes, up to 16 MiB. Keep larger data in a blob store, and a reference to it here. Must be
+    /// the same on all nodes.
     pub value_bytes_max: u32,
     /// Allows plain TCP without authentication on an address that other hosts can reach.
     pub insecure: bool,
@@ -54,7 +56,7 @@ pub struct Config {
     pub http: Http,
     /// Traces for OpenTelemetry.
     pub traces: TraceSettings,
-    /// The cluster, and the members that found it.
+    /// The cluster's name, secret and initial members.
     pub cluster: Cluster,
     /// How this node joins an existing ring.
     pub join: Join,
@@ -71,32 +73,33 @@ pub struct Config {
     pub log: Log,
 }
 
-/// The cluster of a node. Name and secret must always be the same on all nodes. The other settings are only used to found a ring: nodes
-/// that found one together each plan its first layout from them. Later changes are in the ring, which takes precedence.
+/// The cluster of a node. Name and secret must always be the same on all nodes. The other settings are only used to
+/// bootstrap a ring: each initial member computes the first layout from them. Later changes are stored in the ring,
+/// which takes precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// The cluster's name; nodes of clusters with different names refuse each other.
     pub name: String,
     /// Proves membership between nodes and seals context tokens.
     pub secret: Secret,
-    /// The file that has it, which is followed while the node runs; empty if it has none.
+    /// The file with the secret, which is reloaded when it changes; empty if there is none.
     pub secret_file: PathBuf,
-    /// Other secrets that are accepted while the cluster changes over from one to another.
+    /// Other secrets that are accepted during a rotation.
     pub accepted_secrets: Vec<Secret>,
-    /// The file that has them, one on each line; followed as well.
+    /// The file with the accepted secrets, one per line, which is also reloaded when it changes.
     pub accepted_secrets_file: PathBuf,
     /// N: the number of replicas of each key. With consistency `quorum`, 3 tolerate the failure of one node, 5 of two.
     pub replicas: u8,
     /// The cluster version of a new ring.
     pub version: ClusterVersion,
-    /// The nodes that found the ring together, sorted by name. If empty, this node founds one alone.
+    /// The initial members of the ring, sorted by name. If empty, this node bootstraps a ring alone.
     pub members: Vec<ClusterMember>,
 }
 
 /// The files for TLS; without them connections are not encrypted. Absolute in a loaded configuration, and read again when they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The certificates of the authorities that other nodes' and clients' certificates come from. Empty for no TLS.
+    /// The CA certificates that issue other nodes' and clients' certificates. Empty for no TLS.
     pub ca: PathBuf,
     /// This node's certificate.
     pub certificate: PathBuf,
@@ -104,7 +107,7 @@ pub struct TlsSettings {
     pub key: PathBuf,
     /// The name that all nodes' certificates have; empty if each is for the host of its address.
     pub server_name: String,
-    /// Takes connections without TLS as well, and uses it only with nodes that do: for a cluster that changes over while it serves.
+    /// Also accepts plaintext connections, and uses TLS only with nodes that have it: for migrating a running cluster.
     pub optional: bool,
 }
 
@@ -130,8 +133,8 @@ impl TlsSettings {
 pub struct Http {
     /// Address and port to listen on; `None` for no HTTP. It has the same certificate and users as `listen`.
     pub listen: Option<SocketAddr>,
-    /// How long a stopping node still serves while its readiness check fails already, in milliseconds, so that load balancers turn to other
-    /// nodes first. Only a node whose readiness was asked for lately waits.
+    /// How long a stopping node keeps serving after its readiness check starts to fail, in milliseconds, so that load
+    /// balancers switch to other nodes first. Only a node whose readiness was probed recently waits.
     pub leave_ms: u32,
 }
 
@@ -140,7 +143,7 @@ pub struct Http {
 pub struct TraceSettings {
     /// Where the collector takes traces over HTTP; empty for no traces.
     pub endpoint: String,
-    /// Of the requests that belong to no trace, one in so many begins one; 0 for none.
+    /// Sampling rate: one in this many untraced requests starts a trace; 0 for none.
     pub one_in: u32,
 }
 
@@ -238,7 +241,8 @@ pub struct Log {
     pub format: LogFormat,
     /// The least severe level that is logged, or a filter such as `info,server::gossip=debug`.
     pub level: String,
-    /// Operations of clients that take longer are logged, with what their nodes take, in milliseconds; 0 for none.
+    /// Client operations that take longer than this many milliseconds are logged, with their nodes' latencies; 0 for
+    /// none.
     pub slow_ms: u32,
 }
 

@@ -51,14 +51,14 @@ pub use membership_view::MembershipView;
 pub use seal::Seal;
 pub use swim::{GossipEvent, GossipStats, Liveness, MemberAddresses, PACKET_BYTES_MAX, ProbeConfig, Swim, SwimConfig};
 
-/// How often this node announces itself to members that it has no news of, refreshes its own report, and updates the view for the rest of
-/// the node.
+/// How often this node announces itself to members from which it has received nothing, refreshes its own status report,
+/// and publishes peers' liveness to its other threads.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often host names are resolved again: a name may come to mean another host.
+/// How often host names are resolved again, in case their addresses have changed.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Most packets that are read in a row: more than arrive in a second even while half of a large cluster fails.
+/// Maximum number of packets to read in a row: more than arrive in a second even while half of a large cluster fails.
 const PACKETS_AT_ONCE: usize = 1_024;
 
 /// The parts of the node that gossip works with.

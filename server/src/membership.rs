@@ -60,13 +60,13 @@ pub struct Membership {
     pub id: NodeId,
     /// The identity of the data directory.
     pub directory: u128,
-    /// How many changes each shard of the store had made durable in total when this process started.
+    /// The number of durable changes in each shard of the store when this process started.
     pub positions_at_start: Vec<u64>,
     /// The current ring.
     ring_snapshot: watch::Sender<Arc<RingSnapshot>>,
     /// Held while a layout is applied, so that layouts are applied one at a time.
     deciding: Mutex<()>,
-    /// The longest record that is accepted from another node; recomputed when the ring changes.
+    /// Maximum size of a record that is accepted from another node. Recomputed when the ring changes.
     record_bytes_max: AtomicUsize,
     /// The epoch of the current ring.
     epoch: AtomicU64,

@@ -43,12 +43,12 @@ pub struct Connector {
     pub membership: Arc<Membership>,
     /// Stops this node if a peer rejects it for a permanent reason.
     lifecycle: Arc<Lifecycle>,
-    /// For encrypted connections, if the configuration has TLS.
+    /// The TLS configuration, if TLS is enabled.
     pub tls: Option<Arc<Tls>>,
     /// Memory for received messages, by the role of the sender.
     pub budgets: Budgets,
     pub traces: Traces,
-    /// By worker.
+    /// Each worker's mailbox, for operations that workers relay through each other.
     pub(crate) mailboxes: Arc<[Mailbox]>,
 }
 

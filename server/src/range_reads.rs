@@ -8,21 +8,21 @@ use dynamo::operation::{ErrorCode, Failure};
 use store::{DiskWaits, Store, disk_is_busy};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
-/// Each thread holds a chunk of up to 4 MiB.
+/// Maximum number of reader threads. Each holds a chunk of up to 4 MiB.
 const THREADS_MAX: usize = 8;
 
-/// A chunk that is not in the page cache takes tens of milliseconds, so reads queued behind this many would only time
-/// out.
+/// Maximum number of queued and running reads. A chunk that is not in the page cache takes tens of milliseconds, so
+/// further reads would only time out.
 const IN_FLIGHT_MAX: usize = 1_024;
 
 /// Ranges count as *warm* (cached) after this many reads in a row without a disk wait. Passing a chunk to another
 /// thread costs little compared with reading it.
 const WARM_AFTER_READS: u32 = 64;
 
-/// Scans, lists and feeds.
+/// Runs clients' scans, lists and change feeds.
 pub(crate) static FOR_CLIENTS: RangeReads = RangeReads::new();
 
-/// Anti-entropy and rebalancing, however many peers there are.
+/// Runs the reads of anti-entropy and rebalancing, for all peers together.
 pub(crate) static FOR_PEERS: RangeReads = RangeReads::new();
 
 pub(crate) struct RangeReads {

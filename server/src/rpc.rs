@@ -23,7 +23,8 @@ use crate::{
     worker::{AdmissionLimit, Driver, Results},
 };
 
-/// A request at its arrival: the worker's driver, and the time from which the duration of the request counts.
+/// The context of an incoming request: its worker's event loop (driver), and the time from which its latency is
+/// measured.
 pub struct Arrival<'d> {
     driver: &'d Rc<Driver>,
     at: Instant,
@@ -34,7 +35,7 @@ impl<'d> Arrival<'d> {
         Self { driver, at: Instant::now() }
     }
 
-    /// For a request that reads the wall clock: also waits until the time is settled.
+    /// For a request that reads the wall clock: also waits while the node is checking its clock against its peers'.
     async fn settled(driver: &'d Rc<Driver>) -> Self {
         let arrival = Self::now(driver);
         driver.node.membership.clock.settled().await;
@@ -62,7 +63,7 @@ impl<'d> Arrival<'d> {
     }
 }
 
-/// Waits for the results of a call that was started, or returns why it was not.
+/// Waits for the results of a call, or returns the error that kept it from starting.
 async fn results<R>(begun: Result<Results<R>, Failure>) -> Result<Result<Vec<R>, Failure>, capnp::Error> {
     match begun {
         Err(failure) => Ok(Err(failure)),

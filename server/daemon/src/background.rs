@@ -42,7 +42,7 @@ pub(crate) async fn reap(node: &Arc<NodeParts>) {
     while_serving(node, work).await;
 }
 
-/// `work` ends only if one of its tasks has panicked.
+/// Runs `work` until the node stops serving. Panics if `work` ends, which means that one of its tasks has panicked.
 async fn while_serving(node: &NodeParts, work: impl Future) {
     let mut phase = node.lifecycle.phase();
     tokio::select! {

@@ -1,6 +1,6 @@
-//! Counts and deletes a bucket's keys, including the items of its groups, in this node's own replicas, one page at a
-//! time. The caller asks enough owners of each partition to cover every acknowledged write, so nodes need not exchange
-//! lists of keys.
+//! Counts and deletes a bucket's keys in this node's own replicas, one page at a time. That includes the keys in its
+//! groups (keys stored together in sorted order, like a Cassandra partition). The caller asks enough owners of each
+//! partition to cover every acknowledged write, so nodes need not exchange lists of keys.
 
 mod prune;
 
@@ -36,20 +36,20 @@ use tokio::sync::Mutex;
 /// The time limit for reading one page, so that the calls queued behind it do not time out.
 const PAGE_TIME: Duration = Duration::from_millis(50);
 
-/// Most buckets in a page: about 200 KB of JSON.
+/// Maximum number of buckets per page: about 200 KB of JSON.
 const PAGE_BUCKETS_MAX: usize = 1_000;
 
-/// Most deletes in a page. They are in flight together and share commits.
+/// Maximum number of deletes per page. They run concurrently and share commits.
 const PAGE_DELETES_MAX: usize = 256;
 
-/// Serves one connection.
+/// Serves the page requests of one connection.
 pub(crate) struct BucketPages {
     driver: Rc<Driver>,
-    /// `None` for another node.
+    /// The authenticated client; `None` if the caller is another node.
     caller: Option<Rc<Caller>>,
     operations: OwnOperations,
-    /// Held during a page, so that a connection occupies at most one thread and one batch. Has the bucket whose deletion
-    /// was last written to the audit log.
+    /// Held while a page is processed, so that a connection occupies at most one thread and one batch. Contains the
+    /// name of the bucket whose deletion was last written to the audit log.
     turn: Mutex<String>,
 }
 

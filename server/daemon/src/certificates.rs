@@ -40,7 +40,7 @@ pub fn check(config: &Config) -> Findings {
         let findings = if defect.kind == DefectKind::Untrusted { &mut warnings } else { &mut errors };
         findings.push(format!("{file}: {defect}"));
     }
-    // The configuration of a founder does not show the nodes that join it.
+    // An initial member's configuration does not list the nodes that join later.
     tls.set_peer_address(Some(config.own_address()));
     let with_peers = tls.defects().into_iter().filter(|defect| !defects.contains(defect));
     warnings.extend(with_peers.map(|defect| format!("other nodes cannot connect to this node: {defect}")));

@@ -27,15 +27,16 @@ use server::{
 use store::{CompletionQueue, HintSubmission, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SpaceLevel, SweepPage};
 use tokio::sync::oneshot;
 
-/// Cache buckets keep this percentage of a nearly full store, because emptying them would gain little.
+/// Eviction stops when cache buckets are down to this percentage of a nearly full store, because emptying them would
+/// gain little.
 const CACHES_KEPT_PERCENT: u64 = 2;
 
-/// The tombstones of all cache buckets may take up to the first percentage of a store, as long as its usage is below
-/// the second. Beyond that, change logs give up their space, and then the store is low on space.
+/// Maximum percentage of a store that the tombstones of all cache buckets may take, while the store's usage is below
+/// `TOMBSTONES_USED_PERCENT_MAX`. Above that usage, change logs are truncated, and then the store is low on space.
 const TOMBSTONES_PERCENT_MAX: u64 = 25;
 const TOMBSTONES_USED_PERCENT_MAX: u64 = 70;
 
-/// With its entry in the expiry index and its part of a page, a tombstone takes about this many times its size.
+/// Approximate ratio of a tombstone's disk usage, including its expiry index entry and page overhead, to its size.
 const TOMBSTONE_OVERHEAD: u64 = 2;
 
 pub(crate) struct NodeHost {
@@ -49,7 +50,8 @@ impl NodeHost {
         Self::reusing(node, Box::new(|_| None))
     }
 
-    /// Prefers the thread's open connections, which saves a handshake but does not refresh the peer's versions.
+    /// Creates a host that reuses the thread's open connections. That saves a handshake, but does not refresh the
+    /// peer's reported versions.
     pub(crate) fn reusing(node: &Arc<NodeParts>, find_open: FindConnection) -> Self {
         Self { node: Arc::clone(node), connections: RefCell::default(), find_open }
     }

@@ -31,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The memory budget for a message. The largest is a list of a few hundred founders.
+/// The memory budget for a message. The largest lists a few hundred initial members (founders).
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 pub struct Init {
@@ -56,7 +56,7 @@ pub enum Outcome {
     },
 }
 
-/// The waiting nodes, by every address that led to them.
+/// The nodes that are waiting for a ring, keyed by each address at which they were reached.
 type Candidates = BTreeMap<String, Candidate>;
 
 /// Why an attempt ended without founding a ring.
@@ -66,7 +66,7 @@ enum Interruption {
 }
 
 impl Init {
-    /// Founds the ring unless it exists. `waiting` is called with each new reason to wait. Needs a local runtime.
+    /// Creates the ring unless it exists. `waiting` is called with each new reason to wait. Needs a local runtime.
     pub async fn run(&self, mut waiting: impl FnMut(&str)) -> Result<Outcome, Failure> {
         let (started, mut reason, mut maybe_applied) = (Instant::now(), String::new(), false);
         let candidates = loop {

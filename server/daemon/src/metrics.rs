@@ -26,7 +26,7 @@ use crate::rpc::{peer_report::PeerReport, status};
 /// A metric with a value for each set of labels.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metric {
-    /// Without the type's suffix, such as `_total`.
+    /// The metric's name, without the type's suffix, such as `_total`.
     pub name: &'static str,
     pub help: &'static str,
     pub values: Values,
@@ -34,7 +34,7 @@ pub struct Metric {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Values {
-    /// Monotonic.
+    /// A value that only increases.
     Counter(Vec<(Labels, f64)>),
     Gauge(Vec<(Labels, f64)>),
     Histogram(Vec<(Labels, Histogram)>),

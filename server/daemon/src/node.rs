@@ -45,7 +45,7 @@ impl Node {
         loop {
             let in_flight = self.workers.operations_in_flight();
             if in_flight == 0 {
-                // What is still queued after that reaches the other regions by sync.
+                // Writes that are still queued after the deadline reach the other regions through anti-entropy.
                 let _ = tokio::time::timeout_at(until.into(), self.workers.regions.ask(Message::Flush)).await;
                 return;
             }

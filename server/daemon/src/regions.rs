@@ -36,7 +36,7 @@ pub(crate) async fn serve(node: &Arc<NodeParts>) {
                 message = messages.recv() => message,
                 _ = lists.changed() => None,
             };
-            // The sender may have acted on a new list already.
+            // Apply a new list of regions first, because the message's sender may already have acted on it.
             if lists.borrow_and_update().has_changed() || message.is_none() {
                 replicator.on_list_changed();
             }

@@ -12,7 +12,7 @@ use tokio::{
 pub struct TerminationSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` under `nohup`.
+    /// The SIGHUP handler; `None` under `nohup`.
     hangup: Option<Signal>,
 }
 

@@ -36,17 +36,18 @@ const LOG_TARGET: &str = "cli::http::accepting";
 /// How long a caller may take to begin TLS.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection may be idle between two requests. Proxies keep theirs for a minute, and must close them first: otherwise
-/// they send a request into a closed one.
+/// The idle timeout between requests. It exceeds the minute for which proxies keep idle connections, because a proxy
+/// that does not close first may send a request on a closed connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long to pause after `accept` fails, most likely because no file descriptors are left.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// The read and write buffers of an HTTP/1.1 connection, and so the longest request head: more than the longest URL, which gets a 414.
+/// Size of the read and write buffers of an HTTP/1.1 connection, which limits the request head. It exceeds the URL
+/// length limit, so that an overlong URL gets a 414.
 const BUFFER_BYTES: usize = 80 << 10;
 
-/// The name of these callers in the list of clients.
+/// The software name under which HTTP callers appear in the list of clients.
 const SOFTWARE: &str = "HTTP";
 
 /// Serves until the node stops, and then until the requests in flight have ended.
@@ -60,7 +61,7 @@ pub(super) async fn accept(gateway: Arc<Gateway>, listener: TcpListener, mut sto
         };
         match accepted {
             Ok((stream, address)) => {
-                // Closed at once if there are too many: cheaper for both sides than an answer.
+                // Close excess connections at once, which is cheaper for both sides than sending a response.
                 let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
                     drop(stream);
                     gateway

@@ -20,13 +20,15 @@ use super::tcp_info::last_data;
 use server::WorkerHandle;
 use wire::Socket;
 
-/// A first request that follows the TLS handshake within this time has been waiting for it.
+/// If the first request arrives within this time after the TLS handshake, the client is assumed to have had it ready
+/// during the handshake.
 const HANDSHAKE_GAP_MAX: Duration = Duration::from_secs(1);
 
-/// Allows for optional white space in a request. It is less than the shortest second request.
+/// Tolerance for optional white space when estimating a request's size. It is smaller than any request, so it can't
+/// hide a second one.
 const SLACK_BYTES: u64 = 16;
 
-/// When some input arrived. Waits that overlap no stall are ignored.
+/// The arrival time of some input. Waits that do not overlap a stall are ignored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) earliest: Instant,
@@ -35,10 +37,10 @@ pub(super) struct Arrival {
     offset: u64,
 }
 
-/// Follows the reads of one connection.
+/// Tracks the reads of one connection.
 pub(super) struct Arrivals {
     worker: WorkerHandle,
-    /// Input that is still unread has not waited through any stall before this time.
+    /// Unread input can't have been delayed by any stall before this time.
     unread_since: Instant,
     /// Whether the connection is waiting for input, and so reads it as soon as the worker runs.
     is_waiting: bool,
@@ -49,7 +51,7 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    /// For a connection on which nothing has been sent yet. It may have waited in the accept queue.
+    /// Starts tracking a connection on which nothing has been sent yet. It may have waited in the accept queue.
     pub(super) fn new(worker: &WorkerHandle, stream: &TcpStream) -> Self {
         let connected = last_data(stream).map_or_else(|| worker.backlog_start(), |data| data.sent);
         Self {

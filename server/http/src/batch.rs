@@ -34,19 +34,20 @@ use admin::{
     kv::{as_json, stored_as_json},
 };
 
-/// Most operations of one request.
+/// Maximum number of operations per request.
 const OPERATIONS_MAX: usize = 10_000;
 
-/// Most bytes of one request, as for a batch over RPC, unless twice the value size limit is higher.
+/// Maximum body size, the same as for a batch over RPC. Twice the value size limit applies if that is higher.
 const BODY_BYTES: usize = 4 << 20;
 
-/// Most lines of a round: what admission control lets every connection have in flight.
+/// Maximum number of lines that are executed together (a round). Admission control lets every connection have this many
+/// operations in flight.
 const ROUND_LINES_MAX: usize = 1_024;
 
-/// Most writes of one key in a round. They may take a flush each, and share a timeout.
+/// Maximum number of writes to one key per round. Each may need its own disk flush, and they share a timeout.
 const KEY_WRITES_MAX: usize = 64;
 
-/// About the size of a result without its values.
+/// Approximate size of a result, excluding its values.
 const RESULT_BYTES: usize = 512;
 
 /// Results are sent when they add up to this size.

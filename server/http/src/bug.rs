@@ -9,15 +9,15 @@ pub(crate) enum Bug {
     DeadlineIgnored,
     /// A write that arrives before its deadline gets its whole timeout.
     DeadlineOnlyOnArrival,
-    /// A hang-up counts only after a stall of this node.
+    /// A client's disconnect cancels a write only after a stall of this node.
     HangUpNeedsStall,
-    /// Every client that closes its side is taken to have given up.
+    /// Every client that half-closes its connection is assumed to have given up.
     HalfCloseIsHangUp,
-    /// `Date` counts on an open connection.
+    /// An old `Date` header rejects a write even though the connection is still open.
     DateWithoutHangUp,
-    /// `Date` counts together with the default timeout.
+    /// `Date` is compared with the default timeout if the request sets none.
     DateWithoutTimeout,
-    /// `Date` is taken to be exact.
+    /// `Date` is treated as exact, although it is rounded to seconds.
     DateIgnoresResolution,
 }
 

@@ -34,7 +34,7 @@ use admin::{
 const WAIT: Duration = Duration::from_secs(30);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
-/// The longest feed tokens that leave 4 KiB for the rest of a URL, or of the headers of HTTP/2.
+/// Maximum length of a feed's resume token. It leaves 4 KiB for the rest of a URL, or of the HTTP/2 headers.
 const TOKEN_BYTES_MAX: usize = 60 << 10;
 const HTTP2_TOKEN_BYTES_MAX: usize = 12 << 10;
 
@@ -43,9 +43,10 @@ struct WatchState {
     watch: Watch,
     until: Instant,
     left: usize,
-    /// Whether a resync is listing keys. The next request would start it again, so neither limit nor timeout ends it.
+    /// True while a resync (a restart after missed changes) is listing all keys. Neither the limit nor the timeout
+    /// interrupts it, because the next request would start it over.
     is_listing: bool,
-    /// Whether the node stops.
+    /// Becomes true when the node shuts down.
     stopped: watch::Receiver<bool>,
     /// Keeps the client from counting as idle.
     _session: Arc<ClusterConnection>,
@@ -65,7 +66,7 @@ pub(super) async fn watch(
     let bucket = session.whole_bucket(&name);
     let watch = scope.group().map_or_else(|| bucket.watch(), |group| bucket.group(group).watch());
     let mut watch = watch.prefix(parameters.prefix).segment(parameters.segment).since(&since).resync(parameters.resync);
-    // An error before the first change has a status of its own.
+    // An error before the first change is reported in the HTTP status.
     watch.start().await.map_err(refusal)?;
     let until = Instant::now() + parameters.timeout.unwrap_or(WAIT).min(WAIT_MAX);
     let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), gateway.stopped.clone());

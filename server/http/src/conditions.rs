@@ -12,10 +12,10 @@ use dynamo::token;
 use super::problem::Problem;
 use admin::client::Context;
 
-/// Most entity tags of a write: each one costs an attempt.
+/// Maximum number of entity tags in a conditional write. Each costs one attempt.
 const TAGS_MAX: usize = 16;
 
-/// The state that a conditional write in a strong bucket requires.
+/// The state that a conditional write requires, in a strong (linearizable) bucket.
 pub(super) enum Precondition {
     NoValue,
     /// One of these states. The list may be empty: then nothing matches.
@@ -24,11 +24,11 @@ pub(super) enum Precondition {
 
 pub(super) struct Tag {
     pub(super) context: Context,
-    /// The value may have expired since.
+    /// True if the value may have expired since the tag was issued.
     pub(super) can_expire: bool,
 }
 
-/// The `ETag` and `Quorate-Context` headers of a key with `expiring` values that can expire.
+/// Returns the `ETag` and `Quorate-Context` headers of a key. `expiring` is the number of its values that can expire.
 pub(super) fn tags(context: &Context, expiring: usize) -> (HeaderValue, HeaderValue) {
     let mut tag = String::with_capacity(context.as_bytes().len() * 4 / 3 + 8);
     let _ = write!(tag, "\"{context}");
@@ -43,7 +43,7 @@ pub(super) fn tags(context: &Context, expiring: usize) -> (HeaderValue, HeaderVa
     (value(tag), value(text))
 }
 
-/// The context in an entity tag, or in the text of a context.
+/// Extracts the context from an entity tag; a bare context is also accepted.
 pub(super) fn context_text(tag: &str) -> &str {
     let text = tag.trim().trim_start_matches("W/").trim_matches('"');
     text.split_once('.')
@@ -51,7 +51,7 @@ pub(super) fn context_text(tag: &str) -> &str {
         .map_or(text, |it| it.0)
 }
 
-/// Evaluates the conditions of a read that has found this tag. Returns whether the caller already has the response.
+/// Evaluates a read's conditional headers against the key's tag. Returns true if the caller's copy is current (304).
 pub(super) fn is_not_modified(headers: &HeaderMap, tag: &HeaderValue) -> Result<bool, Problem> {
     if headers.contains_key(header::IF_MATCH)
         && !elements(headers, header::IF_MATCH).any(|one| one == "*" || one.as_bytes() == tag.as_bytes())
@@ -63,7 +63,7 @@ pub(super) fn is_not_modified(headers: &HeaderMap, tag: &HeaderValue) -> Result<
     Ok(elements(headers, header::IF_NONE_MATCH).any(matches))
 }
 
-/// The condition of a write. Only strong buckets can keep one.
+/// Parses the precondition of a write. Only strong buckets can enforce one.
 pub(super) fn precondition(
     headers: &HeaderMap,
     is_strong: impl FnOnce() -> bool,

@@ -27,25 +27,26 @@ use server::process::clock::wall_ms;
 
 const DEADLINE: HeaderName = HeaderName::from_static("quorate-deadline");
 
-/// After packet loss, the FIN can follow its request by a round trip and a delayed ACK.
+/// How long to wait for the FIN of a client that may have given up. After packet loss, the FIN can arrive a round trip
+/// and a delayed ACK later than the request.
 const FIN_WAIT: Duration = Duration::from_millis(100);
 
-/// The time limits of a request that writes.
+/// The time limits of a write request.
 #[derive(Debug)]
 pub(super) struct Deadline {
     timeout: Option<Duration>,
     absolute: Option<SystemTime>,
     date_age: Option<Duration>,
-    /// How long it waited for the node to compare clocks, which counts as a stall.
+    /// How long the request waited while the node compared its clock with its peers'. This counts as a stall.
     held: Duration,
-    /// When its last step began. A stall before that has shortened that step, and does not shorten the next.
+    /// When the request's last step began. An earlier stall was charged to that step, and is not charged to the next.
     step_began: Cell<Option<Instant>>,
     arrived: Instant,
     arrived_earliest: Instant,
 }
 
 impl Deadline {
-    /// For a request whose body has been read.
+    /// Computes the deadline of a request whose body has been read.
     pub(super) async fn of(connection: &Connection, head: &Parts, timeout: Option<Duration>) -> Result<Self, Problem> {
         let arrival = *head.extensions.get::<Arrival>().expect("the connection dates every request that may write");
         let date = head.headers.get(DATE).and_then(|date| parse_time(date.to_str().ok()?));
@@ -66,7 +67,7 @@ impl Deadline {
             arrived_earliest: arrival.earliest,
         };
         if let Some(age) = deadline.date_age {
-            // With a slow clock, all requests look equally old, and only the first one waits.
+            // If the client's clock is behind, all its requests look equally old, so only the first waits for a FIN.
             let is_older = age > connection.date_age.replace(age) + DATE_RESOLUTION;
             let timing = deadline.timing(connection);
             if is_older && timing.is_past_date() && !timing.is_closed {

@@ -30,13 +30,13 @@ use super::{deadline::Deadline, parameters::Parameters, problem::Problem, router
 use admin::client::{Bucket, Context, Edit, Error, HTTP_TIMEOUT, Kind, Lookup, Stored};
 use server::LocalCall;
 
-/// What the operations of one HTTP request share.
+/// State shared by the operations of one HTTP request.
 pub(super) struct Execution<'a> {
     pub(super) connection: &'a Connection,
     pub(super) headers: &'a HeaderMap,
     pub(super) token: &'a str,
     pub(super) parameters: &'a Parameters,
-    /// `None` for a request that only reads.
+    /// The write deadline; `None` for a read-only request.
     pub(super) deadline: Option<&'a Deadline>,
 }
 

@@ -63,7 +63,7 @@ impl GroupCall {
         matches!(self, Self::Trim | Self::Clear | Self::ClearMembers)
     }
 
-    /// The rights that it needs. Items are listed before they are deleted.
+    /// The roles that the operation requires. Deleting also needs read access, because items are listed first.
     pub(super) fn roles(self) -> &'static [Role] {
         if self.deletes() { &[Role::Read, Role::Write] } else { &[Role::Read] }
     }

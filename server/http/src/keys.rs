@@ -43,7 +43,7 @@ pub(super) const RECEIPT: HeaderName = HeaderName::from_static("quorate-receipt"
 const SIBLINGS: HeaderName = HeaderName::from_static("quorate-siblings");
 const EXPIRES: HeaderName = HeaderName::from_static("quorate-expires");
 
-/// How many headers the answer to a read has.
+/// Number of headers to preallocate for the response to a read.
 const HEADERS: usize = 11;
 
 /// How long a read waits for the renewal of its TTL, as in clients. A renewal needs a majority of the owners, and must
@@ -66,7 +66,7 @@ pub(super) async fn get(
     .await
 }
 
-/// Reads a key, renews it if that is due, and answers with its representation once there is memory for that.
+/// Reads a key, renews its TTL if that is due, and responds once the memory budget allows.
 pub(super) async fn read(
     connection: &Connection,
     head: &Parts,

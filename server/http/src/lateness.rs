@@ -6,23 +6,23 @@ use std::time::Duration;
 use super::bug::Bug;
 use admin::client::HTTP_TIMEOUT;
 
-/// `Date` is rounded down to whole seconds.
+/// The resolution of the `Date` header, which is rounded down to whole seconds.
 pub(super) const DATE_RESOLUTION: Duration = Duration::from_secs(1);
 
-/// What is known about a write at one moment.
+/// The timing of a write request at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timing {
     /// The `timeout` parameter.
     pub(super) timeout: Option<Duration>,
-    /// The time until its `Quorate-Deadline`, or zero after that.
+    /// The time left until the `Quorate-Deadline` header's deadline; zero once it has passed.
     pub(super) until_deadline: Option<Duration>,
-    /// How old its `Date` was when the request was complete.
+    /// The age of the `Date` header when the request had been fully received.
     pub(super) date_age: Option<Duration>,
-    /// Its longest wait in a stall of this node.
+    /// The longest time that the request waited during a stall of this node.
     pub(super) stalled: Duration,
-    /// Whether it may have waited in a stall that is long enough for clients to give up.
+    /// True if the request may have waited through a stall that is long enough for clients to give up.
     pub(super) is_delayed: bool,
-    /// Whether the client has closed its side. It may still be waiting for the response.
+    /// True if the client has half-closed the connection. It may still be waiting for the response.
     pub(super) is_closed: bool,
 }
 

@@ -50,7 +50,8 @@ use tokio::{
 
 use self::{memory::Memory, sessions::Sessions};
 
-/// How long requests in flight may take when the node has stopped. Most have ended by then, because it drains first.
+/// The grace period for requests in flight after the node has stopped. Most have finished by then, because the node
+/// drains first.
 const SHUTDOWN: Duration = Duration::from_secs(5);
 
 /// The state that all requests share.
@@ -61,13 +62,13 @@ struct Gateway {
     slots: slots::Slots,
     /// The number of writes that were refused as late.
     late_writes: AtomicU64,
-    /// For requests that may take long: a worker has other connections to serve.
+    /// The runtime for long-running requests, which would otherwise delay a worker's other connections.
     runtime: Handle,
-    /// Whether the interface is shutting down. Watches would otherwise delay that.
+    /// Becomes true at shutdown, so that open watches (change streams) end instead of delaying it.
     stopped: watch::Receiver<bool>,
 }
 
-/// The running interface. Dropping it ends it, after the requests in flight.
+/// The running HTTP server. Dropping it shuts it down, once the requests in flight have finished.
 pub struct HttpServer {
     runtime: Option<Runtime>,
     accepting: Option<JoinHandle<()>>,

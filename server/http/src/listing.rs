@@ -1,6 +1,6 @@
 //! The routes that list keys as JSON lines: `/v1/buckets/BUCKET/keys` for a bucket, and
-//! `/v1/buckets/BUCKET/groups/GROUP/keys` for a page of a group. The last line gives the position to resume from, or
-//! marks the end; a response without it was truncated.
+//! `/v1/buckets/BUCKET/groups/GROUP/keys` for a page of a group (keys stored together in sorted order, like a Cassandra
+//! partition). The last line gives the position to resume from, or marks the end; a response without it was truncated.
 
 use std::{convert::Infallible, future::ready, sync::Arc};
 
@@ -26,10 +26,11 @@ use admin::{
     kv::{item_as_json, scanned_as_json},
 };
 
-/// Most lines that are sent in one chunk, if they are ready together.
+/// Maximum number of ready lines that are sent in one chunk.
 const LINES_AT_ONCE: usize = 64;
 
-/// Bytes of values that are read together, unless one item has more. A whole page may have a gigabyte, and its reader may be slow.
+/// Maximum value bytes that are read at a time, unless a single item is larger. A whole page may hold a gigabyte, and
+/// the client may read it slowly.
 const VALUE_BYTES_AT_ONCE: u64 = 256 << 10;
 
 pub(super) async fn list(
@@ -46,7 +47,7 @@ pub(super) async fn list(
     let scan = bucket.scan().consistency(consistency);
     let scan = if groups { scan.with_groups() } else { scan };
     let limit = limit.unwrap_or(usize::MAX);
-    // One more key shows whether the list goes on.
+    // Fetch one extra key to detect whether more follow.
     let scan = scan.prefix(prefix).segment(segment).after(&after.unwrap_or_default()).limit(limit.saturating_add(1));
     let lines = stream::try_unfold(Some((scan, limit, None::<Scanned>)), |listing| async move {
         let Some((mut scan, left, last)) = listing else { return Ok(None) };

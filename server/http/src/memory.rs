@@ -32,19 +32,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The unit of accounting.
 const UNIT_BYTES: usize = 1 << 10;
 
-/// About what the client behind a watch or a list prefetches while its reader is stalled.
+/// Approximate number of bytes that the embedded cluster client prefetches for a watch (change stream) or a list while
+/// the HTTP reader is stalled.
 const PREFETCH_BYTES: usize = 4 << 20;
 
-/// Reads of values up to this size are bounded by their number alone.
+/// Reads of values up to this size are limited only by count, not by bytes.
 const SMALL_READ_BYTES: usize = 16 << 10;
 
 /// The budgets of a node.
 pub(super) struct Memory {
     requests: Budget,
     responses: Budget,
-    /// For watches and lists whose readers are stalled.
+    /// The budget for the prefetched data of watches and lists whose readers are stalled.
     prefetch: Budget,
-    /// For values that have been read, and wait for the rest of their quorum or batch.
+    /// The budget for values that have been read, and wait for the rest of their quorum or batch.
     reads: Budget,
     /// The size of the largest recent read. It decays with each smaller one.
     read_bytes: AtomicUsize,
@@ -55,7 +56,8 @@ pub(super) struct Memory {
 pub(super) struct ConnectionMemory {
     node: Arc<Memory>,
     share: Budget,
-    /// Cloned into each outgoing chunk, and replaced regularly: an old one that is still alive shows a stalled reader.
+    /// Cloned into each outgoing chunk, and replaced regularly. If an old generation is still referenced, the reader is
+    /// stalled.
     generation: RefCell<Arc<()>>,
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn metrics(connection: &Connection, token: &[u8], uri: &Uri) ->
         help: "HTTP writes refused because their client had probably given up",
         values: Values::Counter(vec![(Vec::new(), gateway.late_writes.load(Ordering::Relaxed) as f64)]),
     });
-    // The names of other tenants are only for users who can read all buckets.
+    // Only users who can read all buckets may see the names of other tenants.
     if !caller.may(token, Role::Read, "*") {
         let user = caller.user(token);
         let is_visible = |(label, name): &(&'static str, String)| match *label {

@@ -43,13 +43,13 @@ use super::{
     sessions::Origin,
 };
 
-/// Most bytes of a request to change something.
+/// Maximum body size of an administrative request.
 const BODY_BYTES: usize = 64 << 10;
 
-/// How long a caller may take to send it.
+/// The timeout for receiving that body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long all nodes together may take to answer. Counting the keys of a large bucket is the slowest.
+/// The timeout of a query to all nodes. The slowest query counts the keys of a large bucket.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Answer = Result<Response<Body>, Problem>;
@@ -57,7 +57,7 @@ type Node = State<Arc<Gateway>>;
 type Caller = Extension<Arc<Origin>>;
 
 /// Runs an action that involves several nodes, on behalf of the caller. It runs to completion even if the caller
-/// disconnects, because a drain that takes out too many nodes is undone at its end.
+/// disconnects, because a drain that would leave too few nodes serving is rolled back in its last step.
 async fn ask<F: Future<Output = Result<Value, AdminError>>>(
     gateway: &Gateway,
     origin: &Origin,
@@ -66,7 +66,7 @@ async fn ask<F: Future<Output = Result<Value, AdminError>>>(
 ) -> Answer {
     Parameters::of(uri, &[])?;
     let connection = gateway.audited_session(origin, headers).await?;
-    // These requests can't change their thread, and are few.
+    // These futures are not `Send`, and are rare, so each gets a blocking thread.
     let runtime = Handle::current();
     let done = spawn_blocking(move || runtime.block_on(work(connection))).await;
     let done = done.map_err(|error| Problem::new("internal", error.to_string()).unknown())?;

@@ -24,10 +24,10 @@ use admin::{
 
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("quorate-context");
 
-/// The token of a session; empty to begin one.
+/// The header with a session token, which gives read-your-writes consistency. An empty value starts a session.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("quorate-session");
 
-/// Names an update, so that it counts once however often it is sent.
+/// The header that identifies an update, so that it is applied only once however often it is retried.
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The trace that a request belongs to (W3C Trace Context).
@@ -65,7 +65,7 @@ pub(super) struct Parameters {
     pub(super) follow: bool,
     pub(super) segment: Segment,
     pub(super) traceparent: Option<String>,
-    /// The session of the user for whom it is made.
+    /// The session of the user who makes the request.
     pub(super) user: Option<UserSession>,
 }
 
@@ -104,14 +104,14 @@ impl Parameters {
         Ok(self)
     }
 
-    /// The same for a request that may belong to a trace.
+    /// Adds the request's `traceparent` header, if it has one.
     #[must_use]
     pub(super) fn traced(mut self, headers: &HeaderMap) -> Self {
         self.traceparent = headers.get(TRACEPARENT).and_then(|given| given.to_str().ok()).map(str::to_owned);
         self
     }
 
-    /// The same for a request that may belong to the session of a user.
+    /// Adds the session of the user who makes the request, if there is one.
     #[must_use]
     pub(super) fn for_user(self, user: Option<&UserSession>) -> Self {
         Self { user: user.cloned(), ..self }
@@ -219,7 +219,7 @@ impl<'p> Scope<'p> {
         })
     }
 
-    /// The same for a request that was routed by its path.
+    /// Like `of`, for a request that was already routed by its path. Fails if the path is not under a bucket.
     pub(super) fn routed(uri: &'p Uri) -> Result<Self, Problem> {
         Self::of(uri.path()).ok_or_else(|| Problem::invalid("expected a path below /v1/buckets/BUCKET"))
     }

@@ -10,26 +10,26 @@ use serde_json::{Value, json};
 use admin::{AdminError, ErrorKind, client::Error};
 use dynamo::operation::Failure;
 
-/// How long a refused caller should wait at least, in seconds: HTTP has no smaller unit.
+/// The `Retry-After` value for rejected requests: one second, because HTTP has no smaller unit.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 
 /// Error messages are truncated to this length, because they quote requests and no memory budget counts them.
 const MESSAGE_BYTES_MAX: usize = 1 << 10;
 
-/// An error as the caller gets it.
+/// An error response.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
     code: &'static str,
     message: String,
     is_retryable: bool,
     maybe_applied: bool,
-    /// Instead of that of its code.
+    /// Overrides the HTTP status that the error code implies.
     status: Option<StatusCode>,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Problem {
-    /// An error after which nothing was done and a repetition does not help.
+    /// Creates a non-retryable error for a request that had no effect.
     pub(super) fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -41,12 +41,12 @@ impl Problem {
         }
     }
 
-    /// The request itself is wrong.
+    /// Creates the error for an invalid request.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
         Self::new("invalid_request", message)
     }
 
-    /// A limit is reached; nothing was done.
+    /// Creates the error for a request that hit a limit, and had no effect.
     pub(super) fn overloaded(message: impl Into<String>) -> Self {
         Self::new("overloaded", message).retryable()
     }
@@ -59,7 +59,7 @@ impl Problem {
         }
     }
 
-    /// Of an administrative operation.
+    /// Converts the error of an administrative operation.
     pub(super) fn of_admin(error: &AdminError) -> Self {
         let code = match (error.code, error.kind) {
             ("", ErrorKind::Invalid) => "invalid_request",
@@ -76,7 +76,7 @@ impl Problem {
         }
     }
 
-    /// The same, but something may have been done.
+    /// Marks the request as possibly applied.
     #[must_use]
     pub(super) fn unknown(self) -> Self {
         Self { maybe_applied: true, ..self }
@@ -88,7 +88,7 @@ impl Problem {
         Self { is_retryable: self.is_retryable || self.maybe_applied, maybe_applied: false, ..self }
     }
 
-    /// The same, but a repetition may succeed.
+    /// Marks the error as retryable.
     #[must_use]
     pub(super) fn retryable(self) -> Self {
         Self { is_retryable: true, ..self }

@@ -27,14 +27,14 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shorter bodies do not count toward the memory budget: they are small compared with the state of their request.
 const UNCOUNTED_BYTES: usize = 1 << 10;
 
-/// Most bytes of a rejected body that are discarded. A client that sends more sees the error only if it reads the
-/// response early.
+/// Maximum number of bytes to discard from a rejected body. A client that sends more sees the error only if it reads
+/// the response early.
 const REST_BYTES: usize = 32 << 20;
 
-/// The time limit for discarding them.
+/// The time limit for discarding a rejected body.
 const REST_TIME: Duration = Duration::from_secs(5);
 
-/// What has not been read of a body, once it was dropped.
+/// The unread remainder of a body that its handler has dropped.
 pub(super) struct Rest(Arc<Mutex<Option<Incoming>>>);
 
 struct Received {
@@ -55,7 +55,7 @@ pub(super) fn received(headers: &HeaderMap, body: Incoming) -> (Body, Option<Res
     (Body::new(Received { body: Some(body), rest: Arc::clone(&rest) }), Some(Rest(rest)))
 }
 
-/// Reads a body of at most `bytes_max`. Memory is taken as the bytes arrive, not by what the headers announce.
+/// Reads a body of at most `bytes_max` bytes. Memory is reserved as the bytes arrive, not according to the headers.
 pub(super) async fn read_body(
     memory: &Memory,
     headers: &HeaderMap,

@@ -1,4 +1,5 @@
-//! Routes the requests for a single key, in a bucket or a group, to a handler by URL path and method.
+//! Routes the requests for a single key to a handler, by URL path and method. The key is in a bucket, or in a group
+//! (keys stored together in sorted order, like a Cassandra partition).
 
 use axum::{
     body::Body,
@@ -14,7 +15,7 @@ use super::{
     types,
 };
 
-/// The kind of resource that a URL path names for the key at its end.
+/// The kind of resource that a URL path addresses. The path ends with the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Key,
@@ -38,17 +39,17 @@ impl Resource {
     pub(super) fn of(path: &str) -> Option<Self> {
         let rest = Scope::of(path)?.rest;
         let resource = Self::ALL.into_iter().find(|resource| rest.starts_with(resource.collection()));
-        // A slash in the name of a bucket gets the error for a wrong path of a key, not that for an unknown route.
+        // A bucket name that contains a slash gets the error for an invalid key path, not for an unknown route.
         resource.or_else(|| rest.contains("/keys/").then_some(Self::Key))
     }
 
-    /// Its route as `openapi.json` and traces name it.
+    /// Returns the route template, as it appears in `openapi.json` and in traces.
     pub(super) fn route(self, is_in_group: bool) -> String {
         let group = if is_in_group { "groups/{group}/" } else { "" };
         format!("/v1/buckets/{{bucket}}/{group}{}{{key}}", self.collection())
     }
 
-    /// The value of `Allow`.
+    /// Returns the value of the `Allow` header.
     pub(super) fn methods(self) -> &'static str {
         match self {
             Self::Key => "GET, HEAD, PUT, DELETE",

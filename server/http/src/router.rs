@@ -50,7 +50,8 @@ const POLICY: HeaderValue = HeaderValue::from_static("default-src 'none'; frame-
 /// Sent by scripts that handle a 401 themselves, such as the console. A `Basic` challenge would open the browser's dialog over them.
 const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 
-/// Allows for the `{}` or `null`, with white space, that some HTTP libraries send in place of no body.
+/// Maximum size of a body that may still count as empty: some HTTP libraries send `{}` or `null`, with white space, in
+/// place of no body.
 const EMPTY_BODY_BYTES_MAX: usize = 16;
 
 const BATCH: &str = "/v1/batch";

@@ -19,13 +19,13 @@ use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
 
-/// Most clients that are open at once. Each has a thread and connections to the nodes.
+/// Maximum number of open cluster clients. Each has a thread and connections to the nodes.
 const CLIENTS_MAX: usize = 256;
 
 /// An unused client is closed after this time, which is longer than the console's polling interval.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// How often a client's token is checked: more often than the client would present it again.
+/// How often a pooled client's token is revalidated: more often than the client itself would re-authenticate.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The remote end of an HTTP connection.
@@ -33,11 +33,11 @@ pub(super) struct Origin {
     pub(super) address: SocketAddr,
     /// The user named by its client certificate.
     user: Option<String>,
-    /// The node demands TLS, and the connection has none.
+    /// True if the node requires TLS but the connection is plaintext.
     pub(super) lacks_tls: bool,
-    /// The last `Host`, and whether a site of the internet can't have it.
+    /// Cache of the last `Host` header, and whether it is a local name that no internet site can have.
     host: Mutex<Option<(HeaderValue, bool)>>,
-    /// The last receipt that was sent, with its text.
+    /// Cache of the last receipt (the list of nodes that responded) that was sent, with its header text.
     receipt: Mutex<Option<(Receipt, HeaderValue)>>,
 }
 
@@ -57,7 +57,8 @@ impl Origin {
         }
     }
 
-    /// The text of a receipt. As a rule it is the last one's; `write` returns another's, and whether it will stay the same.
+    /// Returns the header text of a receipt, usually from the cache. On a miss, `write` returns the text and whether it
+    /// may be cached.
     pub(super) fn receipt_text(&self, given: &Receipt, write: impl FnOnce() -> (HeaderValue, bool)) -> HeaderValue {
         let mut last = lock(&self.receipt);
         if let Some((receipt, text)) = &*last
@@ -109,7 +110,8 @@ impl Gateway {
         self.client_for(origin, headers, false).await
     }
 
-    /// The same for administrative requests, which nodes log with the sender's address. Each address has its own client.
+    /// Like `session`, for administrative requests, which nodes log with the sender's address. Each address has its own
+    /// client.
     pub(super) async fn audited_session(
         &self,
         origin: &Origin,

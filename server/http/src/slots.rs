@@ -7,7 +7,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
 
-/// Kinds of requests with limits of their own, so that watches can't lock out reads or health checks.
+/// Request classes with separate limits, so that watches (long-lived change streams) can't starve reads or health
+/// checks.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Key,
@@ -17,7 +18,7 @@ pub(super) enum Kind {
 
 pub(super) struct Slots {
     by_kind: [Arc<Semaphore>; 3],
-    /// Streams of one connection. Beyond that a client waits, or opens another connection.
+    /// Maximum number of concurrent streams per connection. Beyond that, a client waits or opens another connection.
     pub(super) streams_max: u32,
 }
 

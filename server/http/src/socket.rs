@@ -27,7 +27,7 @@ const LINGER_MAX: Duration = Duration::from_secs(3);
 pub(super) struct LingeringSocket {
     socket: Rc<RefCell<Socket>>,
     arrivals: Rc<RefCell<Arrivals>>,
-    /// Set once the sending side is shut down: the idle timer, and the latest end.
+    /// Set once the sending side is shut down: the idle timer, and the deadline for lingering.
     linger: Option<(Pin<Box<Sleep>>, Instant)>,
 }
 

@@ -16,27 +16,28 @@ use tokio::{sync::mpsc, task::spawn_local, time::timeout};
 
 use super::{problem::Problem, router::Connection};
 
-/// Chunks that are produced before the connection takes them.
+/// Number of chunks that are buffered ahead of the connection.
 const CHUNKS_AHEAD: usize = 8;
 
-/// How often an idle watch checks that its caller is still there and still has the right.
+/// How often an idle watch (change stream) checks that its caller is still connected and still authorized.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A watch or list counts as stalled after it has waited this long for its reader.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
 
-/// A longer chunk counts as stalled as soon as it has to wait for memory: every watch of a bucket holds its own copy of a change.
+/// A chunk above this size counts as stalled as soon as it has to wait for memory, because every watch of a bucket
+/// holds its own copy of a change.
 const LARGE_BYTES: usize = 64 << 10;
 
 /// Instructs nginx to pass each line on at once.
 const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// Where a producer sends its chunks. `None` marks the end.
+/// The channel on which a producer sends its chunks. `None` marks the end.
 pub(super) struct Chunks(mpsc::Sender<Option<Bytes>>);
 
 impl Chunks {
     pub(super) async fn send(&self, chunk: Bytes) {
-        // If the caller has gone, the producer is about to be cancelled.
+        // If the caller has disconnected, the producer is about to be cancelled.
         let _ = self.0.send(Some(chunk)).await;
     }
 }
@@ -50,12 +51,12 @@ pub(super) fn lines_response(body: Body) -> Response<Body> {
     response
 }
 
-/// An error as a line. In a list it is the last one.
+/// Formats an error as a JSON line. In a list, it is the last line.
 pub(super) fn error_line(problem: &Problem) -> String {
     format!("{}\n", json!({"error": problem.as_json()}))
 }
 
-/// A body whose producer is cancelled when the caller goes away.
+/// Returns a streaming body whose producer is cancelled when the caller disconnects.
 pub(super) fn produce<F: Future<Output = ()> + 'static>(producer: impl FnOnce(Chunks) -> F) -> Body {
     let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
     let production = producer(Chunks(sender.clone()));

@@ -54,7 +54,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Recognises the caller of a connection by its token or certificate.
+    /// Authenticates the caller of a connection by its token or certificate.
     pub fn recognise(
         access: &Arc<Access>,
         origin: &Origin,
@@ -64,7 +64,7 @@ impl Caller {
         Self::recognise_agent(access, origin, credentials, client, "")
     }
 
-    /// The same for an HTTP connection with this `User-Agent`.
+    /// Like `recognise`, for an HTTP connection with this `User-Agent`.
     pub(crate) fn recognise_agent(
         access: &Arc<Access>,
         origin: &Origin,
@@ -228,7 +228,8 @@ impl Caller {
         bucket.map_or(Ok(()), |bucket| self.access.membership.check_listable(bucket))
     }
 
-    /// The same for a page of a feed. It has only keys, so a secondary region can serve it for a strong bucket too.
+    /// Like `check_page`, for a page of a change feed. Such a page has only keys, so a secondary region can serve it
+    /// for a strong bucket too.
     pub(crate) fn check_feed(&self, bucket: Option<&str>) -> Result<(), Failure> {
         self.access.membership.check_open()?;
         self.check(Role::Read, bucket.map_or("*", bucket_of_str))

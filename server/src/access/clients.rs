@@ -20,21 +20,22 @@ use tokio::sync::Notify;
 
 use super::{Origin, shown};
 
-/// Long enough to catch a client that works in bursts, and short enough to show the effect of a new limit.
+/// The measurement period: long enough to catch a client that works in bursts, and short enough to show the effect of a
+/// new limit.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Otherwise the first request of a new connection would be a high rate.
+/// Minimum time over which a rate is computed. Otherwise a new connection's first request would look like a high rate.
 const RATE_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Most clients whose closed connections are counted separately. Further ones are added up as [`OTHERS`].
+/// Maximum number of clients whose closed connections are counted separately. Further ones are added up as [`OTHERS`].
 const CLOSED_MAX: usize = 1_024;
 
 const OTHERS: &str = "(other clients)";
 
-/// Most rates in a report: up to a few megabytes of JSON.
+/// Maximum number of rates in a report: up to a few megabytes of JSON.
 const RATES_MAX: usize = 8_192;
 
-/// Enough for a library and its version. Browsers send more.
+/// `User-Agent` headers are truncated to this length: enough for a library and its version, though not for a browser's.
 const AGENT_CHARACTERS_MAX: usize = 64;
 
 #[derive(Default)]
@@ -43,7 +44,7 @@ pub struct Clients {
     next: AtomicU64,
 }
 
-/// Who is at the other end of a connection.
+/// The identity of a connection's client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     pub(crate) user: String,
@@ -61,11 +62,11 @@ pub(crate) struct Client {
     operations: AtomicU64,
     bytes: AtomicU64,
     is_ended: AtomicBool,
-    /// Notified when the connection is to end.
+    /// Notified when the connection should be closed.
     end: Notify,
 }
 
-/// The entry of a connection, which goes with it.
+/// A connection's entry in the list of clients, which is removed when the connection closes.
 pub(super) struct Registration {
     registry: Arc<Mutex<Registry>>,
     number: u64,

@@ -22,12 +22,14 @@ pub fn delegated_token(secret: &Secret, user: &str) -> String {
     format!("{user}.{MARK}{}", proof(secret, user).to_hex())
 }
 
-/// What a node appends to the name of a client that acts for an HTTP caller, so that audit lines have the caller's address.
+/// Returns the signed suffix that a node appends to its client name when it acts for an HTTP caller, so that the audit
+/// log shows the caller's address.
 pub fn forwarded_for(secret: &Secret, token: &str, caller: IpAddr) -> String {
     format!("{FORWARDED}{caller}{MARK}{}", address_proof(secret, token.as_bytes(), caller).to_hex())
 }
 
-/// No user's name has a space, so this proves no user.
+/// Computes the MAC of a caller's address. Its input contains a space, which no user name does, so it can't be used as
+/// a delegation token.
 fn address_proof(secret: &Secret, token: &[u8], caller: IpAddr) -> Hash {
     proof(secret, &format!("{caller} {}", blake3::hash(token)))
 }

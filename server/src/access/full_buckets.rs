@@ -40,7 +40,7 @@ pub(super) struct FullBuckets {
 #[derive(Clone)]
 struct Refusal {
     failure: Failure,
-    /// Keys that have a record here can still be written.
+    /// If true, only new keys are refused: keys that already have a record here can still be written.
     only_new_keys: bool,
 }
 
@@ -48,10 +48,10 @@ struct Refusal {
 #[derive(Default)]
 struct Recent<T>(Mutex<HashMap<String, (Instant, T)>>);
 
-/// A limit of stored bytes on this node.
+/// A storage quota on this node, with its usage.
 pub struct Stored {
     pub name: String,
-    /// `None` while that is unknown.
+    /// The bytes in use; `None` while unknown.
     pub bytes: Option<u64>,
     pub bytes_max: u64,
     pub evicts: bool,

@@ -32,7 +32,7 @@ impl Pending {
         is_open: bool,
     ) -> Result<Self, OpenError> {
         let stored = store.is_access_pending()?;
-        // A directory without the mark is new, unless an older release has used it with its peers.
+        // A directory without a stored pending flag is new, unless it was already in a ring under an older release.
         let was_pending = is_open && stored.unwrap_or_else(|| membership.known_peers.is_empty());
         let is_alone = membership.ring_snapshot().others().next().is_none();
         let is_declared_new = config.join.found && !config.cluster.members.is_empty();
@@ -40,7 +40,8 @@ impl Pending {
         if stored != Some(is_unknown) {
             store.put_access_pending(is_unknown)?;
         }
-        // No users can be added while the secret is the public default. The mark stays: the secret may just have been forgotten.
+        // No users can be added while the secret is the public default. The stored flag is kept, because the secret may
+        // have been omitted by mistake.
         let is_pending = is_unknown && !config.cluster.secret.is_default();
         Ok(Self { is_pending: AtomicBool::new(is_pending), ended: Notify::new() })
     }

@@ -36,7 +36,8 @@ struct Balance {
 }
 
 impl Rates {
-    /// Counts a call. Refuses it as a whole if its user has used up the limits, and the operations of buckets that have.
+    /// Charges a call against the rate limits. Rejects the whole call if its user is over a limit, and individual
+    /// operations if their bucket is.
     pub(super) fn take(
         &self,
         table: &AccessTable,
@@ -67,7 +68,7 @@ impl Rates {
         Ok(())
     }
 
-    /// Counts what a call has read, by bucket. It is known only afterwards, so the next calls pay for it.
+    /// Charges the bytes that a call has read, by bucket. They are known only afterward, so they delay later calls.
     pub(super) fn owe(&self, table: &AccessTable, user: &str, read: &[(Bytes, u64)]) {
         let now = Instant::now();
         let owe = |subject: Subject, limits: Limits, bytes: u64| {

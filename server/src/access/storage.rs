@@ -23,7 +23,7 @@ impl Access {
     }
 }
 
-/// Sets which buckets the store compresses and logs, and whose reads it remembers.
+/// Configures the store's per-bucket compression, change feeds, and read tracking for eviction.
 pub(super) fn configure(store: &Store, table: &AccessTable) {
     let compressed = table.bucket_storages().filter(|(_, storage)| storage.compresses);
     store.set_compressed_buckets(compressed.map(|(name, _)| name.to_owned()).collect());
@@ -35,7 +35,7 @@ pub(super) fn configure(store: &Store, table: &AccessTable) {
         .track(caches.map(|(name, _)| (name.to_owned(), table.bucket_limits(name).stored_bytes)).collect());
 }
 
-/// Refuses to grant a lock that an eviction could take from its holder.
+/// Returns an error for a lock request in a cache bucket, where eviction could delete the lock while it is held.
 pub(super) fn lock_refusal(table: &AccessTable, bucket: &str, action: &Action) -> Option<Failure> {
     (matches!(action, Action::PutIfAbsent { waiter: Some(_), .. }) && table.bucket_storage(bucket).evicts).then(|| {
         let message = format!(

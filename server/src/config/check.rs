@@ -11,23 +11,23 @@ use dynamo::{
 use super::Config;
 use store::BUDGET_BYTES_MIN;
 
-/// The highest limit for values; longer ones would need disproportionate frames, disk pages and repairs.
+/// Upper bound for the value size limit. Larger values would need disproportionate frames, disk pages and repairs.
 const VALUE_BYTES_CEILING: u32 = 16 << 20;
 
-/// The shortest secret that resists brute force.
+/// Minimum length of a secret, to resist brute force.
 pub const SECRET_BYTES_MIN: usize = 16;
 
-/// Most shards: each has a thread and two memory maps.
+/// Maximum number of store shards. Each has a thread and two memory maps.
 const SHARDS_MAX: u8 = 16;
 
-/// Most workers: each has a listener, a coordinator and a connection to every peer.
+/// Maximum number of workers. Each has a listener, a coordinator and a connection to every peer.
 const WORKERS_MAX: usize = 1_024;
 
-/// One batch of a client, which must fit into every limit, or no client could send one.
+/// The size of a full client batch. Every admission limit must allow at least this, or no client could send one.
 const BATCH_OPERATIONS: usize = 1_024;
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Longest name of a node, zone or cluster: names are in every layout and log line.
+/// Maximum length of a node, zone or cluster name. Names appear in every layout and log line.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Limits of the probe interval: with more than ten probes a second, pauses of the scheduler look like failures; with less than one a
@@ -35,13 +35,13 @@ const NAME_BYTES_MAX: usize = 64;
 const PROBE_EVERY_MS_MIN: u32 = 100;
 const PROBE_EVERY_MS_MAX: u32 = 60_000;
 
-/// Longest suspicion: an hour. A longer one is a mistake in the unit.
+/// Maximum suspicion timeout: an hour. A larger value is probably in the wrong unit.
 const SUSPICION_MS_MAX: u32 = 3_600_000;
 
-/// Longest deadline: a day. A longer one is a mistake in the unit.
+/// Maximum request timeout: a day. A larger value is probably in the wrong unit.
 const DEADLINE_MS_MAX: u32 = 86_400_000;
 
-/// Longest interval of the scrub, a year: after that, other replicas of a damaged record may be damaged as well.
+/// Maximum scrub interval: a year. After longer, the other replicas of a corrupt record may be corrupt too.
 const SCRUB_HOURS_MAX: u32 = 8_784;
 
 /// All errors in `config`, as "key: what to do".

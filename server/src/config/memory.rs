@@ -5,28 +5,33 @@ use std::{fs, path::Path};
 
 use super::{Config, check::batch_bytes};
 
-/// The smallest limit with which a node starts. Below it, threads, code and one batch of each kind leave no page cache.
+/// Minimum memory limit at which a node starts. Below it, threads, code and one batch of each kind leave no memory for
+/// the page cache.
 const LIMIT_BYTES_MIN: u64 = 128 << 20;
 
-/// The limit must also hold this many of the longest values: a record with siblings is copied several times on its way.
+/// The limit must also be at least this many times the maximum value size, because a record with siblings is copied
+/// several times while it is processed.
 const VALUES_MIN: u64 = 32;
 
-/// From this limit on, buffers have their full sizes. When all are full, they take about half of it.
+/// At or above this limit, buffers have their full sizes. When all are full, they take about half of it.
 const FULL_SIZE_BYTES: u64 = 2 << 30;
 
-/// The cache's fraction of the limit. The rest is worth as much as the kernel's page cache of the data files.
+/// The record cache gets the limit divided by this. The remaining memory is just as useful as the kernel's page cache.
 const CACHE_DIVISOR: u64 = 16;
 
-/// The fraction of the limit that starts a checkpoint. The store holds two overlays, each with its index.
+/// A checkpoint (memtable flush) starts when the store's overlay (its memtable) reaches the limit divided by this. The
+/// store holds two overlays, each with its index.
 const OVERLAY_DIVISOR: u64 = 32;
 
-/// The fraction of the limit for a queue in front of a slow disk or peer: more than admission lets in at once.
+/// A queue for a slow disk or peer may use the limit divided by this, which is more than admission control lets in at
+/// once.
 const QUEUE_DIVISOR: u64 = 8;
 
-/// The fraction of the limit for rankings. It is used only while rankings are read.
+/// The indexes of rankings (sorted sets) may use the limit divided by this, and only while rankings are being read.
 const RANKING_DIVISOR: u64 = 8;
 
-/// Memory per default worker. Each has its own heap and connections to all peers, and a container may see many CPUs.
+/// Memory required per worker when the number of workers is chosen automatically. Each has its own heap and connections
+/// to all peers, and a container may see many CPUs.
 const BYTES_PER_WORKER: u64 = 32 << 20;
 
 /// The bytes of memory that the process may use.

@@ -24,7 +24,7 @@ pub(super) struct Malformed;
 /// Why a message could not be encoded or decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CodecError {
-    /// The bytes are no gossip message.
+    /// The bytes are not a valid gossip message.
     #[error(transparent)]
     Malformed(#[from] Malformed),
     /// The packet is full; the rest is sent in a later one.

@@ -9,13 +9,13 @@ use super::{
     identity::Identity,
 };
 
-/// Most shards of a store, and so most positions (the configuration allows no more).
+/// Maximum number of positions in a report: one per shard, and the configuration allows no more shards.
 const POSITIONS_MAX: usize = 16;
 
-/// Most bytes an envelope adds.
+/// Maximum encoded size of an envelope.
 pub(super) const ENVELOPE_BYTES_MAX: usize = IDENTITY_BYTES_MAX + 8 + 16 + 8 + 16 + 1 + 8 * POSITIONS_MAX;
 
-/// What a node reports about itself in every packet.
+/// The status that a node reports in every packet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeReport {
     pub process: u128,

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The worst score. Timeouts are then nine times as long as usual, as in the paper.
 const SCORE_MAX: u32 = 8;
 
-/// How late this thread may wake before that counts as slowness: more than a scheduler needs on a healthy machine.
+/// A wake-up that is later than this counts as a sign of slowness. Schedulers on healthy machines are faster.
 pub(super) const LAG_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,18 +21,18 @@ impl LocalHealth {
         1 + self.score
     }
 
-    /// The thread woke too late by `lag`; `period` is the time of one probe.
+    /// Records that the thread woke up `lag` late. `period` is the probe interval.
     pub(super) fn lagged(&mut self, lag: Duration, period: Duration) {
         let periods = lag.as_millis() / period.as_millis().max(1);
         self.worse(1 + u32::try_from(periods).unwrap_or(SCORE_MAX));
     }
 
-    /// A probe was not answered, and no other packet arrived either: the cause may be this node.
+    /// Records an unanswered probe during which no other packet arrived either, so that this node may be at fault.
     pub(super) fn deaf(&mut self) {
         self.worse(1);
     }
 
-    /// A member reports this node as suspect or down: its answers came late.
+    /// Records that a member reported this node as suspect or down, which means that its replies were late.
     pub(super) fn accused(&mut self) {
         self.worse(1);
     }

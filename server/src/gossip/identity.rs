@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use dynamo::ident::NodeId;
 
-/// One incarnation of a node. When members have declared an incarnation down, that is final (SWIM paper, section 4.2), so a node that
-/// receives this news while it is alive takes a higher one; every process starts with a new one. (`foca` has another number of that name,
-/// with which a member refutes a suspicion.)
+/// One incarnation of a node. Being declared down is final for an incarnation (SWIM paper, section 4.2), so a live node
+/// that learns of this switches to a higher one. Every process also starts with a new one. (The `foca` SWIM library has
+/// a separate incarnation number, with which a member refutes a suspicion.)
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     /// The node's identity in the ring.
@@ -15,12 +15,12 @@ pub struct Identity {
     pub address: SocketAddr,
     /// The incarnation: the higher one wins. It starts as the milliseconds since 1970, so that it usually grows from process to process.
     pub incarnation: u64,
-    /// How often the incarnation was raised. The step doubles each time, so that a node whose clock was set back by years gets back in
-    /// after some dozens of messages. Not compared.
+    /// Number of times the incarnation was raised. The increment doubles each time, so that a node whose clock was set
+    /// back by years can rejoin after a few dozen messages. Ignored in comparisons.
     renewals: u32,
 }
 
-/// Most doublings: beyond this the number has reached its maximum anyway.
+/// Maximum number of times the increment doubles. By then, the incarnation has reached its maximum anyway.
 const RENEWALS_MAX: u32 = 62;
 
 impl Identity {

@@ -8,7 +8,7 @@ use dynamo::ident::NodeId;
 
 use super::identity::Identity;
 
-/// The size of the window: far more than a network reorders of the few packets in a second.
+/// The size of the window, in packets. Only a few are sent per second, so reordering never comes near it.
 const WINDOW: u64 = 64;
 
 /// The windows of all senders.
@@ -21,12 +21,13 @@ pub(super) struct Replays {
 struct Seen {
     bump: u64,
     highest: u64,
-    /// Bit n: the number n below the highest has arrived.
+    /// Bit n is set if the packet with sequence number `highest - n` has arrived.
     window: u64,
 }
 
 impl Replays {
-    /// Whether this packet arrives for the first time; records it. Only for members of the ring, because each sender gets an entry.
+    /// Records a packet, and returns true if it is not a replay. Call this only for members of the ring, because each
+    /// sender gets an entry.
     pub(super) fn is_first(&mut self, sender: &Identity, number: u64) -> bool {
         let fresh = Seen { bump: sender.incarnation, highest: number, window: 1 };
         let Some(seen) = self.senders.get_mut(&sender.node) else {

@@ -6,7 +6,7 @@
 
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305, XNonce};
 
-/// The purpose of the key. Another text gives another key, so it never changes.
+/// The context string for key derivation. It must never change, because that would change the key.
 const KEY_CONTEXT: &str = "quorate 2026-11 gossip key, version 1";
 
 /// The first byte of every packet: the version of the format.
@@ -22,13 +22,13 @@ pub(super) const SEAL_BYTES: usize = 1 + NONCE_BYTES + TAG_BYTES;
 #[derive(Clone)]
 pub struct Seal {
     cipher: XChaCha20Poly1305,
-    /// Those of other secrets, with which it only decrypts.
+    /// Ciphers for the other accepted secrets, which are used only to decrypt.
     accepted: Vec<XChaCha20Poly1305>,
     associated: [u8; 17],
 }
 
 impl Seal {
-    /// For the cluster with this secret and identity.
+    /// Derives the cipher from a cluster's secret and id.
     pub fn new(secret: &[u8], cluster: u128) -> Self {
         let mut associated = [VERSION; 17];
         associated[1..].copy_from_slice(&cluster.to_be_bytes());

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use dynamo::ident::NodeId;
 
-/// How long a node may send no gossip before a warning: longer than it takes to be wrongly declared down and to return, or to be asked to
-/// join after a network failure.
+/// How long a node may send no gossip before a warning is logged. This is longer than it takes to recover from being
+/// wrongly declared down, or to rejoin after a network failure.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 /// The nodes that send no gossip, since when, and whether a warning was logged.
@@ -13,7 +13,8 @@ const WARN_AFTER: Duration = Duration::from_secs(15);
 pub(super) struct Silence(BTreeMap<NodeId, (Duration, bool)>);
 
 impl Silence {
-    /// Updates the silent nodes, and returns those to warn of: each once, until gossip arrives from it again.
+    /// Updates the set of nodes that send no gossip, and returns those to warn about. Each is returned only once, until
+    /// gossip arrives from it again.
     pub(super) fn watch(&mut self, now: Duration, silent: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
         let before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
@@ -26,7 +27,7 @@ impl Silence {
         due
     }
 
-    /// The nodes that have been silent for long.
+    /// Returns the nodes that have sent no gossip for long enough to cause a warning.
     pub(super) fn silent(&self) -> Vec<NodeId> {
         self.0.iter().filter(|(_, (_, was_logged))| *was_logged).map(|(node, _)| *node).collect()
     }

@@ -26,15 +26,15 @@ use super::{
     seal::{SEAL_BYTES, Seal},
 };
 
-/// Longest packet: what every current network carries without fragmentation.
+/// Maximum packet size, which all current networks carry without fragmentation.
 pub const PACKET_BYTES_MAX: usize = 1_400;
 
-/// How often members that are down are asked whether they are back, and how many of them at once. A node that was only cut off does the
-/// same, so this reconnects two sides that have declared each other down.
+/// How often to contact members that are down, and how many at a time. A node that was only cut off does the same, so
+/// this heals a network partition in which both sides have declared each other down.
 const DOWN_ASKED_EVERY: Duration = Duration::from_secs(10);
 const DOWN_ASKED: usize = 2;
 
-/// Most members to which a starting node announces itself; the others learn of it by gossip.
+/// Maximum number of members to which a starting node announces itself. The others learn of it by gossip.
 const ANNOUNCE_TO: usize = 8;
 
 /// The timing of failure detection.

@@ -20,7 +20,7 @@ struct SimulatedCluster {
     nodes: Vec<Swim>,
     now: Duration,
     underway: VecDeque<(Duration, usize, Vec<u8>)>,
-    /// Packets for stopped processes lie in their sockets.
+    /// Packets that wait in the socket buffers of stopped processes.
     unread: Vec<(usize, Vec<u8>)>,
     /// Processes that are stopped.
     stopped: BTreeSet<usize>,

@@ -65,7 +65,8 @@ struct State {
 impl Driver {
     pub(super) fn new(node: Arc<NodeParts>) -> Rc<Self> {
         let mut seed = [0; 8];
-        // Without randomness two nodes may sync in the same order, which only spreads the load less evenly.
+        // Without a random seed, two nodes may sync partitions in the same order, which only spreads the load less
+        // evenly.
         let _ = getrandom::fill(&mut seed);
         let known = node.membership.ring_snapshot();
         let (me, ring) = (known.me, Arc::clone(&known.ring));

@@ -23,12 +23,12 @@ type Behind = Vec<(NodeIndex, Tick)>;
 
 #[derive(Debug, Default)]
 pub struct MaintenanceHandle {
-    /// Workers charge it for the requests of peers' maintenance.
+    /// The rate limiter for background work. Workers also charge peers' repair requests to it.
     pub(crate) limiter: Arc<RateLimiter>,
     inbox: Mutex<Inbox>,
     wake: Notify,
     seen: Mutex<StatusSnapshot>,
-    /// Partitions that are being synced or rebuilt: a record may have been read that is not written yet.
+    /// Partitions that are being synced or rebuilt, so that records may have been read but not yet written.
     at_work: Mutex<BTreeSet<u32>>,
     /// Partitions that move to or from this node.
     transfers: Mutex<(TransferTotals, Vec<Transfer>)>,
@@ -41,13 +41,14 @@ pub(super) struct Inbox {
     pub(super) corrupt: BTreeSet<StoreKey>,
     /// Tasks that an operator requested.
     pub(super) run: RepairRun,
-    /// An operator accepts the loss of data that only damaged records have.
+    /// True if an operator has accepted the loss of data that exists only in corrupt records.
     pub(super) accepts_loss: bool,
     /// Partitions to sync with all their owners.
     pub(super) partitions: BTreeSet<u32>,
-    /// Notified when the work that is running has ended. Only the latest audit waits for that.
+    /// Notified when the work in progress has finished. Only the latest audit (the check before tombstones are purged)
+    /// waits for this.
     pub(super) drained: Option<oneshot::Sender<()>>,
-    /// At most one request of each worker.
+    /// Requests to catch up with peers; at most one per worker.
     pub(super) behind: Vec<(Behind, oneshot::Sender<Behind>)>,
 }
 
@@ -58,7 +59,7 @@ pub(super) struct StatusSnapshot {
     pub(super) scrub: ScrubStatus,
     pub(super) traffic: Traffic,
     pub(super) progress: RepairProgress,
-    /// How far the speed is below full, in thousandths.
+    /// How far throttling has reduced the speed, in thousandths of full speed.
     pub(super) slowdown_permille: u32,
 }
 

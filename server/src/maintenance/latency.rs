@@ -6,24 +6,24 @@ use std::{
     time::Duration,
 };
 
-/// Buckets for each doubling.
+/// Number of histogram buckets per power of two.
 const STEPS: usize = 4;
 
-/// Up to 2^32 microseconds, which is more than an hour.
+/// Number of buckets. They cover up to 2^32 microseconds, which is more than an hour.
 const BUCKETS: usize = 32 * STEPS;
 
-/// The doublings that metrics show: from 64 microseconds to 17 seconds.
+/// The powers of two that are exported as metrics: from 64 microseconds to 17 seconds.
 const SHOWN: std::ops::RangeInclusive<usize> = 6..=24;
 
-/// The fewest calls that a 99th percentile can be computed from.
+/// Minimum number of calls needed to compute a p99.
 pub(super) const CALLS_MIN: u64 = 100;
 
-/// The calls of one worker since the start. Aligned so that the histograms of two workers share no cache line.
+/// The latency histogram of one worker since startup. Aligned so that two workers' histograms share no cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct LatencyHistogram {
     buckets: [AtomicU64; BUCKETS],
-    /// All durations together, in microseconds.
+    /// The sum of all durations, in microseconds.
     sum: AtomicU64,
 }
 
@@ -45,7 +45,7 @@ impl LatencyHistogram {
         self.sum.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// The number of calls up to each of some durations, and the sum of all durations; for several workers together.
+    /// Merges several workers' histograms into cumulative counts and a sum of durations.
     pub fn add_up<'p>(all: impl Iterator<Item = &'p Self> + Clone) -> Distribution {
         let counted = BucketCounts::of(all.clone());
         let up_to = |doublings: usize| counted.0[..doublings * STEPS].iter().sum();
@@ -57,10 +57,10 @@ impl LatencyHistogram {
     }
 }
 
-/// Durations as metrics show them.
+/// A latency distribution in the form that metrics export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Distribution {
-    /// How many were shorter than each of these.
+    /// Upper bounds, each with the cumulative number of calls below it.
     pub counts: Vec<(Duration, u64)>,
     pub count: u64,
     pub sum: Duration,

@@ -40,31 +40,33 @@ use crate::{
     process::clock::jitter,
 };
 
-/// Most tree queries or operations in one call: what a peer's worker can answer between two calls of its clients.
+/// Maximum number of tree queries or operations per call: few enough that the peer's worker does not delay its clients.
 const CALL_ITEMS_MAX: usize = 128;
 
-/// Most keys that one call lists. The peer may have to read each of their records from disk before the call times out.
+/// Maximum number of keys that one call lists. The peer may have to read all their records from disk before the call
+/// times out.
 const CALL_KEYS_MAX: usize = TREE_KEYS_MAX / 8;
 
-/// Most calls in flight to one node: one is sent while another is answered, and its clients' calls find a gap between them.
+/// Maximum number of calls in flight to one node: enough to pipeline them, and few enough to leave gaps for that node's
+/// clients.
 const CALLS_IN_FLIGHT_MAX: usize = 4;
 
-/// After this a call counts as lost. No client waits for it, and a busy node may take its time.
+/// The timeout of a call. It is generous, because no client is waiting and the peer may be busy.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How often a connection is checked with a ping, and how long the answer may take.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Both timeouts double whenever one of them cuts calls off, up to this factor and for this long. A slow link would
-/// otherwise carry the same calls again and again.
+/// The call and ping timeouts double whenever one of them aborts calls, up to this factor and for `SLOWDOWN_LIFETIME`.
+/// Otherwise the same calls would be retried forever on a slow link.
 const SLOWDOWN_MAX: u32 = 8;
 const SLOWDOWN_LIFETIME: Duration = Duration::from_secs(300);
 
 /// In a large ring, a connection is closed after this many pings without a call: longer than the pauses within one task.
 const IDLE_PINGS_MAX: u32 = 3;
 
-/// The first and the longest wait before another attempt to connect.
+/// The initial and maximum backoff between attempts to connect.
 const WAIT_MIN_MS: u64 = 100;
 const WAIT_MAX_MS: u64 = 1_600;
 

@@ -15,17 +15,18 @@ use tokio::time::timeout;
 
 use super::MaintenanceHandle;
 
-/// Most bytes of records that one batch may read, unless its first record alone is longer: what a reply may carry, and a little for the
-/// metadata of the values.
+/// Maximum record bytes per batch, unless its first record alone is larger: the size limit of a reply, plus a margin
+/// for the values' metadata.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX + BATCH_BYTES_MAX / 4;
 
-/// Operations that are read before the bytes are counted for the first time: even with the longest values they fit into memory.
+/// Number of reads before the first size check. This many fit in memory even with values of the maximum size.
 const FIRST_PIECE: usize = 8;
 
-/// Bytes that are read between two counts, so that the limit is exceeded by little.
+/// Number of bytes to read between size checks, which bounds how far the limit is exceeded.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// Half of a client's default timeout. After that, the disk would be reading for attempts that were given up.
+/// Maximum wait for the disk: half of a client's default timeout. Later reads would serve requests that clients have
+/// abandoned.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Appends the results of reads to `results`, in their order and from one snapshot. Damaged records are reported to the maintenance thread,
@@ -39,8 +40,9 @@ pub fn read_all(
     read_from(store.snapshot(), store, maintenance, operations, results);
 }
 
-/// The same for a worker: reads that may wait for the disk are [deferred](store::is_deferred). Repeat those with
-/// [`read_prefetched`] after a [`prefetch`]. A worker reads for clients, so its reads protect entries from eviction.
+/// Like [`read_all`], for worker threads: reads that may wait for the disk are [deferred](store::is_deferred). Repeat
+/// those with [`read_prefetched`] after a [`prefetch`]. A worker reads for clients, so its reads protect entries from
+/// eviction.
 pub(crate) fn read_warm(
     store: &Store,
     maintenance: &MaintenanceHandle,

@@ -11,7 +11,7 @@ use super::{MaintenanceHandle, scrub::ScrubStatus};
 use crate::membership::RingSnapshot;
 
 impl MaintenanceHandle {
-    /// What this node reports of its maintenance; it has the hints of `store`.
+    /// Returns this node's repair status, including the hint backlog in `store`.
     pub fn status(&self, store: &Store, known: &RingSnapshot, now: Tick) -> RepairStatus {
         let super::handle::StatusSnapshot { status, scrub, slowdown_permille, .. } = self.seen();
         let kept = backlogs(store, known);

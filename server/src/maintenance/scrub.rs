@@ -18,19 +18,19 @@ use tokio::time::sleep;
 
 use super::Driver;
 
-/// The longest pause between two steps: a node with few records still verifies them within the period.
+/// Maximum pause between two steps, so that a node with few records still verifies them within the period.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
-/// The longest pause between two steps of a requested scrub.
+/// Maximum pause between two steps of a requested scrub.
 const PAUSE_URGENT_MAX: Duration = Duration::from_millis(500);
 
 /// How often to check whether damaged records have been rebuilt.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long the writers check indexes between two pauses.
+/// How long the store's writer threads check indexes before they pause.
 const INDEX_STEP: Duration = Duration::from_millis(5);
 
-/// What `repair status` shows of the scrub.
+/// The scrub's progress, for `repair status`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScrubStatus {
     /// Whether a requested scrub is running.

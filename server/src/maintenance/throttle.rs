@@ -26,22 +26,23 @@ const SAMPLE_MIN: Duration = Duration::from_millis(250);
 const SAMPLE_MAX: Duration = Duration::from_secs(1);
 const SPARSE_CALLS_MIN: u64 = 5;
 
-/// The lowest speed that is reported, which operators' alerts rely on.
+/// Lower bound of the reported speed, in thousandths of full speed. Operators' alerts rely on it.
 const REPORTED_PERMILLE_MIN: u32 = 200;
 
-/// How often the share is adjusted.
+/// How often the scrub's share of the time is adjusted.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// The number of adjustments over which calls are measured: seconds, so that one hiccup weighs little, but a burst is noticed.
+/// Number of adjustment intervals over which latency is measured: long enough to smooth out a single spike, and short
+/// enough to notice a burst.
 const WINDOW: usize = 4;
 
-/// The lowest speed, in thousandths: even a scrub must end some day.
+/// The scrub's minimum speed, in thousandths of full speed, so that it eventually finishes.
 pub(super) const FLOOR_PERMILLE: u32 = 20;
 
 /// The increase per adjustment, in thousandths: from the minimum to full speed in ten seconds.
 const STEP_PERMILLE: u32 = 50;
 
-/// Between this percentage of the target and the target the speed stays as it is.
+/// While latency is between this percentage of the target and the target itself, the speed is not changed.
 const CALM_PERCENT: u32 = 80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

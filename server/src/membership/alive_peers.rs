@@ -23,7 +23,7 @@ impl AlivePeers {
         }
     }
 
-    /// Waits for peers, and takes them.
+    /// Waits until the set is not empty, then empties it and returns its peers.
     pub(crate) async fn next(&self) -> BTreeSet<NodeIndex> {
         self.wake.notified().await;
         mem::take(&mut *self.peers.lock().unwrap_or_else(PoisonError::into_inner))

@@ -23,21 +23,22 @@ use store::{OpenError, Store};
 use super::{Membership, PeerRejection, RingSnapshot, record_bytes_max};
 use crate::process::clock::wall_ms;
 
-/// This many layouts are kept even if no partition here needs them, so that a node that missed as many ring changes can
-/// still apply them one by one.
+/// Minimum number of layouts to keep, even if no local partition needs them, so that a node that missed this many ring
+/// changes can still apply them one by one.
 const LAYOUTS_KEPT: u64 = 32;
 
-/// An audit (the check that precedes purging tombstones) needs the layouts since the previous one to determine what an
-/// absent node may hold. After more changes than this, such a node blocks all partitions.
+/// Maximum number of layouts to keep for an audit (the check that precedes purging tombstones). It needs those since
+/// the previous audit to determine which data an unreachable node may hold. After more changes than this, such a node
+/// blocks purging in all partitions.
 const AUDIT_LAYOUTS_MAX: u64 = 256;
 
-/// Within a feed's retention, layouts name the former owners that its consumers must read. They are kept up to this encoded
-/// size; a consumer that needs an older one is reset.
+/// Maximum encoded size of the layouts that are kept for change feeds, whose consumers use them to find a partition's
+/// former owners during the retention period. A consumer that needs an older layout is reset.
 const FEED_LAYOUT_BYTES: usize = 4 << 20;
 
 impl Membership {
-    /// Applies the next layout. Blocks until it is durable here and the store has taken in its partitions; a layout that is here already is
-    /// no error. If anything fails, the layout stays decided and is fetched again.
+    /// Applies the next layout, and blocks until it is durable and the store has adopted its partitions. Applying a
+    /// layout twice is not an error. After a failure, the layout is still decided, and is fetched again.
     pub fn apply_layout(&self, layout: Layout) -> Result<(), Failure> {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         let known = self.ring_snapshot();
@@ -56,16 +57,17 @@ impl Membership {
         tracing::info!(epoch, nodes, "the ring has changed");
         self.warn_if_not_active();
         if let Err(failure) = self.forget() {
-            // The layout is applied all the same.
+            // The layout is applied despite this failure.
             tracing::warn!(why = %failure.message, "old layouts could not be deleted");
         }
         Ok(())
     }
 
-    /// Applies a layout without those between it and the newest one here, which no peer has any more. For each partition that this node
-    /// owns there are two cases: its owners did not change meanwhile, or it is not stable yet. A partition becomes stable only after every
-    /// owner has reported that it is complete, so layouts that lead to an unstable one are kept by the other nodes and fetched afterwards.
-    /// All other partitions here are of configurations that the layout proves retired. Blocks.
+    /// Applies a layout and skips the intermediate ones, which all peers have pruned. Blocks. This is safe because each
+    /// partition that this node owns either has kept its owners, or is still being rebalanced. Rebalancing ends only
+    /// after every owner has reported a complete copy, so peers still have the layouts that affect such a partition,
+    /// and these are fetched afterward. All other local partitions belong to owner sets that the new layout shows to be
+    /// retired.
     pub fn skip_to_layout(&self, layout: Layout) -> Result<(), Failure> {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         let known = self.ring_snapshot();

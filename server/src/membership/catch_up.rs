@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::Membership;
 use crate::range_reads::FOR_PEERS;
 
-/// A worker lists at most this many keys itself, and only while they are in the page cache.
+/// Maximum number of keys that a worker lists on its own thread, and only if they are in the page cache.
 const INLINE_KEYS_MAX: u32 = 128;
 
 /// How long an operation may wait for the layouts of its view: a little less than its sender waits for an answer.
@@ -39,7 +39,7 @@ pub(crate) fn needs_catch_up(node: &Membership, operation: &ReplicaRequest, resu
         && is_refused_as_behind(node, &operation.view, &operation.store_key)
 }
 
-/// Answers a question about a Merkle tree, after catching up with its view if necessary.
+/// Answers a Merkle tree query, after catching up with its view if necessary.
 pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest, bytes_read: &mut u64) -> TreeAnswer {
     let answer = read_tree(node, *question, bytes_read).await;
     let TreeAnswer::Failed(failure) = &answer else { return answer };
@@ -54,7 +54,7 @@ pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest, bytes_r
     }
 }
 
-/// Answers a question about a moving partition.
+/// Answers a query about a partition that is being rebalanced.
 pub async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: MoveRequest) -> MoveAnswer {
     match ask {
         MoveQuery::Status => partition_status(node, &view),

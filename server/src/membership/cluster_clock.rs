@@ -20,13 +20,14 @@ use tokio::{sync::Notify, time::timeout};
 
 use super::{Membership, PeerHealth, RingSnapshot};
 
-/// An origin that no clock has, so that every request takes the slow path.
+/// A sentinel for `system_origin` that matches no real clock, and so forces every request onto the slow path.
 const WAITING: i64 = i64::MIN;
 
 pub struct ClusterClock {
     time: Mutex<ClusterTime>,
     store: Arc<Store>,
-    /// The system clock's last origin, or [`WAITING`]. With it, requests notice a jump without taking the lock.
+    /// The last known offset of the system clock from the monotonic clock, or [`WAITING`]. It lets requests detect a
+    /// clock jump without taking the lock.
     system_origin: AtomicI64,
     wait_ended: Notify,
     samples_due: Notify,
@@ -43,7 +44,8 @@ impl ClusterClock {
         }
     }
 
-    /// Starts the first wait anew, when the node is about to connect to its peers. Opening the store may have used it up.
+    /// Restarts the initial wait for peers' clock samples, just before the node connects to them. The wait may have
+    /// expired while the store was being opened.
     pub fn start(&self, known: &RingSnapshot) {
         self.update(|time, now| {
             if !time.is_confirmed() {

@@ -41,12 +41,12 @@ pub fn load_table<T: ClusterTable>(store: &Store) -> Result<T, OpenError> {
     store.table(stored_name(T::KIND), T::load)
 }
 
-/// For offline tools. A running node commits a transaction instead.
+/// Writes a table directly to the store, for offline tools. A running node commits a transaction instead.
 pub fn save_table<T: ClusterTable>(store: &Store, table: &T) -> Result<(), OpenError> {
     store.put_table(stored_name(T::KIND), &T::ENCODE(table))
 }
 
-/// These names are part of the on-disk format.
+/// Returns the name under which a table is stored. These names are part of the on-disk format.
 fn stored_name(kind: TableKind) -> &'static str {
     match kind {
         TableKind::Users => "access",

@@ -10,17 +10,17 @@ use dynamo::layout::delta::Delta;
 
 use super::RingSnapshot;
 
-/// Differences to the newest layout, by the epoch they start from; `None` where the difference is not much smaller than the layout. There
-/// are at most as many as layouts in the ring.
+/// Deltas to the newest layout, keyed by their base epoch (layout version); `None` if the delta is not much smaller
+/// than the layout. There is at most one per retained layout.
 #[derive(Debug, Default)]
 pub(super) struct Deltas(Mutex<BTreeMap<u64, Option<Arc<Delta>>>>);
 
 impl RingSnapshot {
-    /// The difference to the newest layout from the one that a client has, if this node still has that one and the difference takes at most
-    /// a quarter of the newest layout's bytes.
+    /// Returns the delta from a client's layout to the newest one, if this node still has the client's layout and the
+    /// delta is at most a quarter of the newest layout's size.
     pub(crate) fn delta_from(&self, epoch: u64, hash: &[u8]) -> Option<Arc<Delta>> {
         let old = self.ring.layout(epoch).filter(|old| old.epoch < self.layout().epoch)?;
-        // Held during the computation: other clients that ask meanwhile need the same difference.
+        // Hold the lock while computing, because concurrent clients need the same delta.
         let mut deltas = self.deltas.0.lock().unwrap_or_else(PoisonError::into_inner);
         let make = || Delta::between(old, self.layout()).filter(|delta| delta.is_worth_it(self.layout())).map(Arc::new);
         let delta = deltas.entry(epoch).or_insert_with(make).clone();

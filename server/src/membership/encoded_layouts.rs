@@ -15,15 +15,14 @@ use dynamo::{
 };
 use schema::convert::{LayoutPiece, LayoutRequest, write_delta};
 
-/// Most encodings that are kept: the newest layout and its difference to the one before, and the same of the one before, which the slowest
-/// nodes still fetch. At 10,000 nodes they have 5 MB together, and 40 MB in the largest possible ring.
+/// Maximum number of cache entries: the full and delta encodings of the newest layout, and of its predecessor, which
+/// the slowest nodes are still fetching. They total 5 MB at 10,000 nodes, and 40 MB in the largest possible ring.
 const KEPT_MAX: usize = 4;
 
-/// An encoding that was not requested for this long is dropped: a node that is fetching one requests the next piece
-/// much sooner.
+/// An entry expires after this long without a request. A node that is fetching it requests the next chunk much sooner.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 
-/// The encodings that were requested last.
+/// The most recently requested encodings.
 #[derive(Debug, Default)]
 pub struct EncodedLayoutCache(Mutex<Vec<EncodedLayout>>);
 
@@ -31,21 +30,21 @@ pub struct EncodedLayoutCache(Mutex<Vec<EncodedLayout>>);
 struct EncodedLayout {
     epoch: u64,
     form: Form,
-    /// `None` if a difference would not save enough bytes.
+    /// The encoded bytes; `None` if a delta would not save enough space.
     bytes: Option<Bytes>,
     asked_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// The canonical bytes.
+    /// The full layout, in its canonical encoding.
     Whole,
-    /// The difference to the layout before.
+    /// The delta from the previous layout.
     Delta,
 }
 
 impl EncodedLayoutCache {
-    /// A piece of a layout, or of its difference to the one before if both nodes have that one.
+    /// Returns a chunk of a layout, or of its delta from the previous layout if both nodes have that one.
     pub(crate) fn piece(&self, ring: &Ring, question: &LayoutRequest) -> Result<LayoutPiece, Failure> {
         let newest = ring.epoch();
         let epoch = if question.epoch == 0 { newest } else { question.epoch };
@@ -54,7 +53,7 @@ impl EncodedLayoutCache {
             Failure::with_message(ErrorCode::StaleView, message)
         };
         let layout = ring.layout(epoch).ok_or_else(unknown)?;
-        // A request behind the end only asks for the newest epoch, perhaps every half second.
+        // A request past the end is only a poll for the newest epoch, which may come every half second.
         if question.offset == u64::MAX {
             return Ok(LayoutPiece { epoch, newest, ..LayoutPiece::default() });
         }

@@ -12,10 +12,11 @@ use schema::convert::{LayoutPiece, LayoutRequest, read_delta};
 
 use crate::process::counters::Count;
 
-/// Longest layout that is fetched: a ring of 60,000 nodes and a million partitions has less. A difference has fewer bytes than its layout.
+/// Maximum size of a fetched layout or delta. A ring of 60,000 nodes and a million partitions needs less, and a delta
+/// is smaller than its layout.
 const LAYOUT_BYTES_MAX: u64 = 64 << 20;
 
-/// Counts what was fetched since this process started.
+/// Counters of fetched layouts since this process started.
 #[derive(Debug, Default)]
 pub struct FetchCounters {
     whole: Count,
@@ -24,10 +25,10 @@ pub struct FetchCounters {
     bytes: Count,
 }
 
-/// Another node that is asked for layouts.
+/// A peer from which layouts are fetched.
 pub struct Source<'a, Ask> {
     pub name: &'a str,
-    /// Sends it a request for a piece.
+    /// Sends the peer a request for one chunk.
     pub ask: Ask,
     pub fetches: &'a FetchCounters,
 }
@@ -38,7 +39,7 @@ struct FetchedBytes {
 }
 
 impl<Ask: AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> Source<'_, Ask> {
-    /// The layout after the one here.
+    /// Fetches the successor of the layout `here`.
     pub async fn next(&self, here: &Layout) -> Result<Layout, Failure> {
         let epoch = here.epoch.saturating_add(1);
         match self.next_by_delta(here, epoch).await {
@@ -53,7 +54,7 @@ impl<Ask: AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> Source<'_, Ask
         }
     }
 
-    /// The whole layout of an epoch.
+    /// Fetches the full layout of an epoch (layout version).
     pub async fn whole(&self, epoch: u64) -> Result<Layout, Failure> {
         let fetched = self.fetch(LayoutRequest { epoch, ..LayoutRequest::default() }).await?;
         self.decode(epoch, &fetched.bytes)

@@ -13,25 +13,25 @@ use dynamo::{
 
 use crate::config::{ClusterMember, Config, Secret};
 
-/// The purposes of the keys that are derived from the cluster's secret. Another text gives another key, so the texts never change.
+/// Context strings for deriving keys from the cluster secret. They must never change, because that would change the
+/// keys.
 const TOKEN_KEY_CONTEXT: &str = "quorate 2026-11 context token key, version 1";
 const PEER_KEY_CONTEXT: &str = "quorate 2026-11 peer introduction key, version 1";
 
-/// The identity of the cluster with this name. It is in every data directory, and a node that does not know its ring yet introduces itself
-/// with it.
+/// Derives a cluster's id from its name. The id is stored in every data directory, and a node that does not know its
+/// ring yet sends it in handshakes.
 pub fn cluster_id(name: &str) -> u128 {
     u128::from_be_bytes(Id::of(b"quorate cluster", name.as_bytes()).0)
 }
 
-/// Whether a ring belongs to the cluster with this name: the upper halves of their identities are equal.
+/// Whether a ring belongs to the cluster with this name, which is true if the upper halves of their ids are equal.
 pub fn is_of_name(ring: u128, name: &str) -> bool {
     ring >> 64 == cluster_id(name) >> 64
 }
 
-/// The identity of the ring that these members found. The upper half is that of the cluster's name. The lower half
-/// distinguishes the ring from every other ring of that name: a single founder has a random identity, and nodes that
-/// found a ring together have their addresses. In rings that were founded before the lower half had this meaning, it
-/// comes from the name as well.
+/// Derives the id of a new ring. The upper half comes from the cluster's name. The lower half distinguishes rings of
+/// the same name: it comes from the random node id of a single initial member (founder), or from the addresses of
+/// several. In rings created by early releases, it also comes from the name.
 fn ring_id(name: &str, founders: &[Member]) -> u128 {
     let mut said = Vec::new();
     for founder in founders {
@@ -42,12 +42,12 @@ fn ring_id(name: &str, founders: &[Member]) -> u128 {
     (cluster_id(name) >> 64) << 64 | own
 }
 
-/// The identity of a member that founds a ring together with others.
+/// Derives the node id of a founder in a ring that has several.
 pub(crate) fn node_id(cluster: &str, member: &str) -> NodeId {
     NodeId(u128::from_be_bytes(Id::of(cluster.as_bytes(), member.as_bytes()).0))
 }
 
-/// The key that encrypts contexts.
+/// Derives the key that encrypts the causal context tokens which clients receive.
 pub(crate) fn token_key(secret: &Secret) -> TokenKey {
     TokenKey(blake3::derive_key(TOKEN_KEY_CONTEXT, secret.bytes()))
 }

@@ -42,17 +42,17 @@ impl PeerGauge {
         }
     }
 
-    /// The smoothed round trip; 0 before the first.
+    /// Returns the smoothed round-trip time; 0 before the first sample.
     pub fn round_trip_micros(&self) -> u32 {
         self.round_trip_micros.load(Ordering::Relaxed)
     }
 
-    /// How long a write waits for the node's disk, as the node reported last.
+    /// Returns the peer's last reported disk write latency.
     pub fn disk_wait_ms(&self) -> u32 {
         self.disk_wait_ms.load(Ordering::Relaxed)
     }
 
-    /// Stores how long a write waits for the node's disk, and returns the former value.
+    /// Stores the peer's disk write latency, and returns the previous value.
     pub(crate) fn waits_for_disk(&self, wait_ms: u32) -> u32 {
         self.disk_wait_ms.swap(wait_ms, Ordering::Relaxed)
     }
@@ -64,7 +64,8 @@ impl PeerGauge {
         self.is_reached.send_if_modified(|before| std::mem::replace(before, is_reached) != is_reached);
     }
 
-    /// Follows [`PeerHealth::is_reached`]. The receiver sees a change even if it was undone since.
+    /// Subscribes to changes of [`PeerHealth::is_reached`]. The receiver sees a change even if it has since been
+    /// undone.
     pub(crate) fn watch_reached(&self) -> watch::Receiver<bool> {
         self.is_reached.subscribe()
     }

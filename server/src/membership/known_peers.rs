@@ -22,18 +22,19 @@ use dynamo::ident::NodeId;
 
 use store::{OpenError, Store};
 
-/// The first bytes of the stored form.
+/// The magic number at the start of the stored table.
 const MAGIC: &[u8; 8] = b"quorate2";
 
-/// The table is stored as one value, which older releases read too. So that a large ring does not write more for it, positions are
-/// saved once in as many periods as the table has multiples of this number of peers (about 32 KB).
+/// Positions are saved once every `ceil(peers / PEERS_PER_SAVE)` periods, so that a large ring does not write more
+/// (about 32 KB per period). The table must be stored as a single value, because older releases read it too.
 const PEERS_PER_SAVE: usize = 400;
 
-/// Replaces the directory of a former member. No real one matches it, so the node is rejected if a layout lists it again.
+/// A sentinel directory id for a former member. It matches no real directory, so the node is rejected if a layout lists
+/// it again.
 const DIRECTORY_REMOVED: u128 = u128::MAX;
 
-/// Identifies a process of a node: the number of the start of its data directory, and a random number, because a copy of the directory
-/// counts its starts by itself. Zero if the peer does not report it.
+/// Identifies a process of a node by its start number and a random number. The latter is needed because a copy of the
+/// data directory reuses start numbers. Zero if the peer does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessId(pub u128);
 
@@ -43,7 +44,7 @@ pub struct DirectoryState<'c> {
     /// The identity of the directory.
     pub directory: u128,
     pub process: ProcessId,
-    /// How many changes each shard of the store had made durable when the process started.
+    /// The number of durable changes in each shard of the store when the process started.
     pub positions: &'c [u64],
 }
 
@@ -51,20 +52,20 @@ pub struct DirectoryState<'c> {
 struct PeerRecord {
     directory: u128,
     process: ProcessId,
-    /// The highest that the node reported.
+    /// The highest positions that the peer has reported.
     positions: Vec<u64>,
 }
 
-/// The peers that have connected. A new process of a peer is durable before its handshake ends; growing positions are saved
-/// periodically.
+/// The table of peers that have connected. A peer's new process id is made durable before its handshake completes;
+/// positions are saved periodically.
 #[derive(Debug, Default)]
 pub struct KnownPeers {
     me: ProcessId,
     memory: Mutex<Memory>,
-    /// Held from before the memory is read until the store has written it, so that no older state overwrites a newer one. The memory itself
-    /// is not locked during the write: every reply of a peer reads it, and must not wait for a disk.
+    /// Serializes saves, so that an older state never overwrites a newer one. The in-memory table is not locked during
+    /// the write, because every reply from a peer reads it and must not wait for the disk.
     order: Mutex<()>,
-    /// Held by the handshake that flushes. Those that wait for it share the next flush.
+    /// Held by the handshake that is flushing the table. Handshakes that wait for this lock share the next flush.
     pub(super) flush_turn: tokio::sync::Mutex<()>,
 }
 

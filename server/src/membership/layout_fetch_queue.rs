@@ -11,7 +11,8 @@ use std::{
 use dynamo::ident::NodeId;
 use tokio::sync::Notify;
 
-/// Most nodes that are remembered as sources. One of them is asked, and the others only if it does not answer.
+/// Maximum number of peers to remember as sources of a layout. One is asked first, and the others only if it does not
+/// respond.
 const SOURCES_MAX: usize = 16;
 
 #[derive(Debug, Default)]

@@ -12,7 +12,8 @@ use dynamo::{ident::NodeId, layout::Member};
 
 use super::Membership;
 
-/// Most addresses that are kept for a node beside those in the ring: it is at one of them, and the others are from before it moved.
+/// Maximum number of discovered addresses per node, in addition to those in the ring. One is current, and the others
+/// predate its last move.
 const FOUND_MAX: usize = 4;
 
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub struct PeerAddresses(Mutex<BTreeMap<NodeId, KnownAddresses>>);
 
 #[derive(Debug, Default)]
 struct KnownAddresses {
-    /// Addresses at which the node identified itself, the latest last.
+    /// Addresses at which the node completed a handshake, oldest first.
     found: Vec<String>,
     /// The remote address of the last connection to it.
     reached: Option<SocketAddr>,
@@ -59,8 +60,8 @@ impl PeerAddresses {
 }
 
 impl Membership {
-    /// The addresses at which another node may be reached: those in the ring, the staged ones, and those at which it was found. Never this
-    /// node's own: the ring may have it for the node that this one was before it lost its data.
+    /// Returns a peer's candidate addresses: those in the ring, those in staged ring changes, and discovered ones.
+    /// Excludes this node's own address, which the ring may still list for its previous identity after a data loss.
     pub fn addresses_of(&self, member: &Member) -> Vec<String> {
         let mut addresses = member.addresses.clone();
         // If the staged changes can't be read, the callers that depend on them report it.

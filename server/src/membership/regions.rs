@@ -1,5 +1,5 @@
-//! This node's copy of the list of regions ([`control::regions`]). It is stored in the cluster settings, and published here
-//! for the threads that can't wait for their lock.
+//! This node's copy of the list of regions ([`control::regions`]). It is stored in the cluster settings, and cached
+//! here for threads that must not wait for the settings' lock.
 
 use std::sync::{
     Arc,
@@ -28,7 +28,7 @@ pub struct KnownRegions {
     restored_takeovers: AtomicU64,
     is_closed: AtomicBool,
     remote_owners: AtomicUsize,
-    /// The highest term that a member has reported.
+    /// The highest term (phase number in the history of region changes) that a member has reported.
     reported_term: AtomicU64,
     /// The last member that reported a later term than this node's.
     pub ahead: watch::Sender<Option<NodeIndex>>,
@@ -41,7 +41,7 @@ impl KnownRegions {
         regions
     }
 
-    /// The settings must be durable.
+    /// Publishes the list of regions in `settings`, which must already be durable.
     pub(super) fn publish(&self, settings: &Settings) {
         let restored = settings.get(SETTING_TAKEOVERS).and_then(|text| str::from_utf8(text).ok()?.parse::<u32>().ok());
         self.restored_takeovers.fetch_max(restored.map_or(0, u64::from), SeqCst);
@@ -59,7 +59,7 @@ impl KnownRegions {
                 "regions"
             );
         }
-        // Under the lock: whoever sees the new list must also find that replies carry its term, and vice versa.
+        // Update under the lock, so that a thread sees the new list if and only if replies carry its term.
         self.known.send_modify(|known| {
             self.is_closed.store(!new.role().is_open, SeqCst);
             self.remote_owners.store(new.remote_owners(), SeqCst);

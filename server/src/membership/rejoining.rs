@@ -33,7 +33,7 @@ impl Membership {
         }
     }
 
-    /// The epoch and the time of this node's latest invitation. Waits while the settings are written.
+    /// Returns the epoch and time of this node's latest invitation. Blocks while the settings are being written.
     pub fn own_invitation(&self) -> Option<(u64, u64)> {
         let settings = self.settings();
         let read = |entry: String| {
@@ -48,11 +48,12 @@ impl Membership {
         let Some((invited, _)) = self.own_invitation() else { return false };
         let Ok(stored) = self.store.layouts() else { return false };
         let is_active = |layout: Layout| layout.index_of(self.id).is_some_and(|index| layout.is_active(index));
-        // Of layouts that were deleted, any may have had this node.
+        // Layouts since the invitation must all be available, because a pruned one may have listed this node.
         let is_current = stored.first().is_some_and(|(oldest, _)| *oldest <= invited)
             && invited <= self.epoch()
             && !stored.iter().any(|(epoch, bytes)| *epoch >= invited && Layout::decode(bytes).is_ok_and(is_active));
-        // Its own word, or a layout without it, which needs that word or an operator's.
+        // Either this node has declared that it has left, or it was dropped from the layout, which requires that
+        // declaration or an operator's command.
         let is_released = self.me().is_none() || self.departure_of(self.id) == Some(Departure::Left);
         is_current && is_released && !decommission::is_unconfirmed(self) && self.was_member() && self.has_handed_over()
     }
@@ -60,7 +61,7 @@ impl Membership {
 
 /// Completes when this node should discard its store and join as a new node.
 pub async fn invited(node: &Arc<Membership>) {
-    // Without addresses to join through, it would found a ring of its own.
+    // Without seed addresses, the node would bootstrap a separate ring.
     if node.config.join.through.is_empty() {
         return std::future::pending().await;
     }

@@ -26,11 +26,13 @@ pub struct RingSnapshot {
     /// set until the process ends.
     pub shares_links: bool,
     workers: usize,
-    /// `None` in a small ring, where every peer is a partner.
+    /// The peers to which this node stays connected when idle (partners); `None` in a small ring, where that is all of
+    /// them.
     partners: Option<BTreeSet<NodeIndex>>,
-    /// By node index: one for each worker that connects to the node, beginning with its [`Self::link_worker`].
+    /// Health gauges by node index: one for each worker that connects to the node, beginning with its
+    /// [`Self::link_worker`].
     gauges: Vec<Vec<Arc<PeerGauge>>>,
-    /// Differences to earlier layouts.
+    /// Cached deltas from earlier layouts to the newest one.
     pub(super) deltas: Deltas,
 }
 

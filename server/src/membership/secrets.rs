@@ -14,15 +14,15 @@ use crate::config::{Cluster, Secret};
 
 pub struct Secrets {
     known: RwLock<Arc<KnownSecrets>>,
-    /// Changes with `known`.
+    /// A version number that changes whenever `known` does.
     version: AtomicU64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownSecrets {
-    /// What this node proves its membership with.
+    /// The secret with which this node authenticates itself.
     pub current: Secret,
-    /// What it accepts besides.
+    /// Other secrets that are accepted during a rotation.
     pub others: Vec<Secret>,
 }
 
@@ -31,7 +31,7 @@ impl KnownSecrets {
         std::iter::once(&self.current).chain(&self.others)
     }
 
-    /// The key for new contexts, and those of contexts that clients may still have.
+    /// Returns the key that encrypts new context tokens, and the keys of older tokens that clients may still hold.
     pub(crate) fn token_keys(&self) -> (TokenKey, Vec<TokenKey>) {
         (token_key(&self.current), self.others.iter().map(token_key).collect())
     }
@@ -53,7 +53,7 @@ impl Secrets {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Another number than before if the secrets have changed.
+    /// Returns a number that changes whenever the secrets do.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }

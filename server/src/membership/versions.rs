@@ -28,11 +28,12 @@ use tokio::sync::watch;
 use super::Membership;
 
 pub(super) struct Versions {
-    /// Durable before they are published.
+    /// This node's versions. They are made durable before they are published.
     pub(super) own: watch::Sender<NodeVersions>,
-    /// A copy of the setting, readable without the settings' lock.
+    /// True while a backup is being restored. A copy of that cluster setting, readable without the settings' lock.
     pub(super) is_restoring: AtomicBool,
-    /// Likewise: the fallbacks of [`Custody::of`], with `u8::MAX` for off, and [`Custody::changed_at`].
+    /// Lock-free copies of the number of fallback nodes that may hold a partition's data ([`Custody::of`], `u8::MAX`
+    /// for no limit), and of when it last changed ([`Custody::changed_at`]).
     custody: (AtomicU8, AtomicU64),
     /// The last report of each member since this process started.
     heard: Mutex<BTreeMap<NodeId, Report>>,
@@ -67,7 +68,8 @@ impl Versions {
 }
 
 impl Membership {
-    /// Completes when a peer that was admitted while this node had the versions `before` has to shake hands again.
+    /// Completes when this node's versions have changed so that a peer must repeat its handshake. `before` are the
+    /// versions at the time of the last handshake.
     pub async fn outgrown(self: Arc<Self>, peer: NodeId, supported: ClusterVersion, before: NodeVersions) {
         let mut changes = self.versions.own.subscribe();
         loop {

@@ -2,12 +2,12 @@
 
 use crate::config::Config;
 
-/// Most bytes that requests of other nodes may have in flight here, all connections together; [`crate::config::Admission::bytes_max`] is the
-/// limit for clients.
+/// Maximum total bytes of peers' requests in flight, across all connections. The limit for clients is
+/// [`crate::config::Admission::bytes_max`].
 pub(crate) const PEER_BYTES_MAX: usize = 128 << 20;
 
-/// One budget for each role: with a common one, a flood of messages from clients or unidentified callers would keep out the replies that
-/// this node waits for.
+/// One budget per role. With a shared budget, a flood of messages from clients or unidentified callers would block the
+/// replies that this node is waiting for.
 pub struct Budgets {
     /// Connections on which `hello` has not been called yet.
     pub unidentified: wire::Budget,
@@ -19,7 +19,7 @@ pub struct Budgets {
 }
 
 impl Budgets {
-    /// Enough for a few hundred calls of `hello` at once.
+    /// The budget for unidentified connections: enough for a few hundred concurrent `hello` handshakes.
     const UNIDENTIFIED_BYTES: usize = 16 << 20;
 
     pub fn new(config: &Config) -> Self {
@@ -34,10 +34,10 @@ impl Budgets {
     }
 }
 
-/// Raises the limits of a connection so that it can carry records between nodes, the longest with `record_bytes_max`. They hold for clients
-/// as well: their memory budget bounds what clients send before it is decoded, and the limits of a batch bound it afterwards.
+/// Raises a connection's message limits to fit records of up to `record_bytes_max`. The raised limits also apply to
+/// clients, whose messages are still bounded by their memory budget before decoding, and by the batch limits afterward.
 pub fn fit_records(limits: wire::Limits, record_bytes_max: usize) -> wire::Limits {
-    /// The parts of a message around a record.
+    /// Allowance for the rest of a message that contains a record.
     const ENVELOPE_BYTES: usize = 64 << 10;
     let frame_bytes = limits.frame_bytes.max(record_bytes_max + ENVELOPE_BYTES);
     let outgoing_bytes = limits.outgoing_bytes.max(frame_bytes);

@@ -40,7 +40,7 @@ use crate::{
 /// acknowledgement still reaches the client.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long after its operations' deadline a forwarded call may still be answered: the other node answers at the deadline.
+/// How long past its deadline a forwarded call may still be answered. The peer may reply only at the deadline.
 const FORWARD_SLACK_MS: u64 = 1_000;
 
 /// Why a call has no reply.
@@ -50,7 +50,8 @@ enum NoReply {
 }
 
 impl OutgoingCall {
-    /// Sends the call and passes on its results. `mark` is the node's mark when the call left its queue.
+    /// Sends the call and delivers its results. `mark` is this node's audit sequence number when the call left its
+    /// queue; with it, the peer rejects writes that predate a purge of tombstones.
     pub(crate) async fn travel(self, driver: Rc<impl LinkOwner>, mark: u64) {
         driver.counters().peer_batches_out.one();
         match self {

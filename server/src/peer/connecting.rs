@@ -39,29 +39,30 @@ use crate::{
     process::clock::jitter,
 };
 
-/// The time for a connection and its handshake while operations wait for it: many round trips, even across an ocean.
+/// The timeout for connecting and handshaking while operations are waiting: many round trips, even across an ocean.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same once the peer counts as down, and nothing waits. It is all that the accepting side allows: nodes that are
-/// short of CPU would otherwise spend it on handshakes that never finish.
+/// The handshake timeout once the peer is marked down, and no operations wait. It is the maximum that the accepting
+/// side allows, because overloaded nodes would otherwise waste CPU on handshakes that never finish.
 const RETRY_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Allows one retransmission. Later ones are too far apart to notice soon that the network is back.
+/// The TCP connect timeout, which allows one SYN retransmission. Later ones are too far apart to detect quickly that
+/// the network has recovered.
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an attempt at one address runs before the next address of the same node is tried in parallel: a few round trips, and a small
-/// part of the time for an introduction.
+/// The delay before a node's next address is tried in parallel: a few round trips, and a small part of the handshake
+/// timeout.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// A node greets every member once, which checks their versions and data directories. Those that are not partners are spread over this
-/// time for each node, so that thousands of handshakes do not time each other out.
+/// A node handshakes with every member once, to check versions and data directories. Handshakes with non-partners are
+/// spread over this interval times the number of nodes, so that thousands of them do not time out together.
 const GREETING_SPACING: Duration = Duration::from_millis(5);
 
-/// Pings that confirm the distance of a new connection: one of a few usually escapes queueing.
+/// Number of pings that measure the round-trip time of a new connection. One of a few usually avoids queueing delays.
 const EARLY_PINGS: u32 = 4;
 
-/// How long the connection to a silent peer is kept: several retransmissions of a lossy network. After that the network path may be broken,
-/// and a new connection can take another one.
+/// How long the connection to an unresponsive peer is kept open: enough for several retransmissions on a lossy network.
+/// After that, the network path may be broken, and a new connection can take another one.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Looks up a thread's open connection to a node.

@@ -29,7 +29,7 @@ pub trait LinkOwner: Sized + 'static {
     /// The ring by which the worker routes. Must not be held across an await.
     fn ring_snapshot(&self) -> Ref<'_, Arc<RingSnapshot>>;
 
-    /// The worker's gauge for a node.
+    /// Returns this worker's health gauge for a peer.
     fn gauge(&self, node: NodeIndex) -> Arc<PeerGauge>;
 
     /// Reads the links to other nodes.
@@ -44,7 +44,7 @@ pub trait LinkOwner: Sized + 'static {
     /// Passes the results of forwarded operations to the coordinator.
     fn forwarded(self: &Rc<Self>, answers: impl Iterator<Item = (Caller, Result<Reply, ForwardFailed>)>);
 
-    /// Receives how long a write waits for another node's disk.
+    /// Records a peer's reported disk write latency.
     fn note_disk_wait(&self, node: NodeIndex, wait_ms: u32);
 
     /// Changes the link to a node, and updates its gauge.
@@ -55,7 +55,7 @@ pub trait LinkOwner: Sized + 'static {
         });
     }
 
-    /// A peer reported this epoch. If it is newer than this node's, the layout is fetched.
+    /// Records the epoch (layout version) that a peer reported. If it is newer than this node's, the layout is fetched.
     fn note_reported_epoch(&self, epoch: u64, from: Option<NodeId>) {
         if epoch > self.ring_snapshot().ring.epoch() {
             self.connector().membership.fetch_layout(epoch, from);

@@ -39,30 +39,30 @@ use crate::membership::{ProcessId, RingSnapshot};
 
 pub(super) use super::relay::{Ask, Forward};
 
-/// A node's capabilities on this worker's connection to it.
+/// The RPC interfaces (Cap'n Proto capabilities) of a peer, on this worker's connection to it.
 #[derive(Clone)]
 pub struct Capabilities {
-    /// The process of the node.
+    /// Identifies the peer's current process.
     pub process: ProcessId,
     pub(super) kv_execute: Rc<DirectMethod>,
     pub(super) peer_execute: Rc<DirectMethod>,
-    /// For its replica and its Merkle trees.
+    /// The interface to the peer's replica and Merkle trees.
     pub peer: peer::Client,
 }
 
 /// The links of one worker, by node index. The link of an unused index is closed.
 pub struct Links {
-    /// What the memory limit leaves for each queue.
+    /// The byte limit of each send queue, derived from the memory limit.
     outbox_bytes: usize,
-    /// `None` for a peer that this worker has only ever reached through another one.
+    /// The link to each peer; `None` if this worker has only ever reached it through another worker.
     links: Vec<Option<Box<Link>>>,
     known: Arc<RingSnapshot>,
     relay: Relay,
-    /// The peers that their link workers have reported as unreachable.
+    /// Peers that are unreachable according to the workers that connect to them.
     reported_down: BTreeSet<NodeIndex>,
     /// Peers that became reachable or unreachable, to be reported to the coordinator.
     changes: VecDeque<(NodeIndex, bool)>,
-    /// Distances that changed, to be reported to the coordinator.
+    /// Changed round-trip times, to be reported to the coordinator.
     distances: Vec<(NodeIndex, u32)>,
     /// Operations that could not be sent, to be reported to the coordinator.
     unsent: Vec<Input>,
@@ -119,7 +119,7 @@ pub(crate) enum CallKind {
     Read,
     /// Writes to a replica, which answers as fast as its disk.
     Write,
-    /// The same for clients that wait for each write.
+    /// Like `Write`, for clients that wait for each write before they send the next.
     SingleWrite,
     /// Forwarded reads for a coordinator.
     ForwardedRead,

@@ -7,24 +7,26 @@ use std::collections::VecDeque;
 use dynamo::tick::Tick;
 use schema::convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, TraceContext};
 
-/// Most calls of one kind in flight from one worker to one peer: enough to keep the peer busy while an answer travels, few enough that
-/// operations gather into large batches behind them.
+/// Maximum number of calls of one kind in flight from one worker to one peer: enough to keep the peer busy, and few
+/// enough that queued operations form large batches.
 const CALLS_IN_FLIGHT_MAX: usize = 4;
 
-/// The same for a distant peer, where waiting for a call to return would add a round trip. The five queues of a
-/// link together stay below the 256 calls that a connection runs at once.
+/// Maximum number of calls in flight to a distant peer, where waiting for a call to return would add a round trip. A
+/// peer's five queues together stay below the 256 concurrent calls that a connection allows.
 const DISTANT_CALLS_IN_FLIGHT_MAX: usize = 50;
 
-/// Most bytes in each of those additional calls: together they carry less than one full batch.
+/// Maximum size of each call beyond `CALLS_IN_FLIGHT_MAX`. Together, these calls are smaller than one full batch.
 const DISTANT_CALL_BYTES_MAX: usize = 64 << 10;
 
-/// Most operations in the queue: with four calls of 1,024 ahead of them, what a peer does in about half a second.
+/// Maximum number of queued operations. With four calls of 1,024 in flight, that is about half a second of work for the
+/// peer.
 pub(crate) const WAITING_MAX: usize = 16_384;
 
-/// Most bytes in the queue, unless a single operation is larger.
+/// Maximum number of queued bytes, unless a single operation is larger.
 pub(crate) const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// Read repairs may fill only this fraction of the queue: no client waits for them, and a later read finds the difference again.
+/// Read repairs may fill only `1 / REPAIRS_SHARE` of the queue: no client waits for them, and a later read detects the
+/// inconsistency again.
 const REPAIRS_SHARE: usize = 4;
 
 /// Whether a client waits for an operation.
@@ -46,7 +48,7 @@ pub(crate) struct Outbox<T> {
     bytes_max: usize,
     in_flight: usize,
     pub(crate) is_distant: bool,
-    /// How many of the first operations were already waiting at [`Outbox::flag_queued`].
+    /// Number of operations at the front of the queue that were already queued when [`Outbox::flag_queued`] was called.
     flagged: usize,
 }
 
@@ -54,9 +56,9 @@ pub(crate) struct Outbox<T> {
 pub(crate) struct Waiting<T> {
     /// The operation.
     pub(crate) item: T,
-    /// Its size for the limits.
+    /// The size that counts toward the byte limits.
     pub bytes: usize,
-    /// After this its result is of no use.
+    /// The time after which the result is no longer needed.
     pub(crate) deadline: Tick,
     /// The trace that it belongs to.
     pub trace: Option<TraceContext>,

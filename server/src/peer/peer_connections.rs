@@ -29,7 +29,7 @@ impl PeerConnections {
         self.kept.retain(|index, (node, task)| {
             let is_wanted = wanted.get(index) == Some(node);
             if !is_wanted {
-                // Its connection closes with it.
+                // Aborting the task closes its connection.
                 task.abort();
             }
             is_wanted

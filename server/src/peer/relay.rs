@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::outbox::{Urgency, WAITING_BYTES_MAX, Waiting};
 
-/// A mailbox holds as much as this many queues for a peer. It fills up only if its worker stalls.
+/// A mailbox's capacity, as a multiple of that of a peer's send queue. It fills up only if its worker stalls.
 const QUEUES_PER_MAILBOX: usize = 4;
 
 /// The coordinator that waits for a result.
@@ -33,27 +33,27 @@ pub(crate) type Ask = (Option<Caller>, ReplicaRequest);
 /// An operation for another node's coordinator.
 pub(crate) type Forward = (Caller, Command);
 
-/// For the worker that connects to the peer.
+/// A request to the worker that connects to the peer.
 #[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
 pub(crate) enum Request {
     Ask(NodeIndex, Waiting<Ask>, Urgency),
     Forward(NodeIndex, Box<Waiting<Forward>>),
 }
 
-/// From the worker that connects to the peer.
+/// A notification from the worker that connects to the peer.
 pub enum Notice {
     Answered(NodeIndex, CallId, PeerCallResult),
     Forwarded(CallId, Box<Result<Reply, ForwardFailed>>),
     Unsent(Box<Input>),
     Reachable(NodeIndex, bool),
-    /// In milliseconds.
+    /// The round-trip time to a peer, in milliseconds.
     Distance(NodeIndex, u32),
 }
 
 #[derive(Default)]
 pub struct Mail {
     pub(super) requests: Vec<Request>,
-    /// Not limited: each is the result of a request, or a change of a peer's state.
+    /// Unbounded, because each is the result of a request, or a change of a peer's state.
     pub(super) notices: Vec<Notice>,
     request_bytes: usize,
 }

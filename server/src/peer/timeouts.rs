@@ -6,29 +6,31 @@ use std::{future::Future, pin::Pin, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-/// The limits of a call's timeout. A replica's answer waits for a flush of its disk, which takes milliseconds as a rule and occasionally
-/// most of a second under load; a client has two seconds by default.
+/// Lower and upper bounds of a call's timeout. A replica replies after a disk flush, which usually takes milliseconds
+/// but can take most of a second under load. A client's default timeout is two seconds.
 const CALL_MIN: Duration = Duration::from_millis(1_000);
 const CALL_MAX: Duration = Duration::from_millis(2_000);
 
-/// The limits of a ping's timeout. A ping needs no disk, only a thread that runs: longer than a scheduler on a busy machine delays it. The
-/// peer's distance is added to both.
+/// Lower and upper bounds of a ping's timeout. A ping needs no disk I/O, so they only have to exceed the scheduling
+/// delays of a busy machine. The network round-trip time to the peer is added to both.
 const PING_MIN: Duration = Duration::from_millis(150);
 const PING_MAX: Duration = Duration::from_millis(1_000);
 
-/// Deviations above the mean that are still usual.
+/// A timeout is the mean round-trip time plus this many deviations.
 const DEVIATIONS: u32 = 4;
 
 /// If this thread wakes up later than this, a missing reply is blamed on the thread rather than on the peer.
 const LAG_MAX: Duration = Duration::from_millis(40);
 
-/// A peer with a shorter round trip is close: saving one would gain less than the extra hop and flush cost.
+/// Minimum round-trip time at which a peer counts as distant. For a closer peer, saving a round trip is not worth an
+/// extra hop and flush.
 const DISTANT_FROM: Duration = Duration::from_millis(10);
 
-/// How many pings a distance is the minimum of: enough that one escapes queueing, and under a minute's worth.
+/// Number of recent pings whose minimum is a peer's *distance* (network round-trip time): enough that one avoids
+/// queueing delays, and less than a minute's worth.
 const DISTANCE_SAMPLES: usize = 8;
 
-/// The network's share of the round trip to a peer: the minimum of the latest pings.
+/// Estimates the distance to a peer as the minimum round-trip time of recent pings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DistanceEstimator([Option<Duration>; DISTANCE_SAMPLES]);
 

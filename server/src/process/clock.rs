@@ -29,7 +29,7 @@ impl Clock {
         self.started.elapsed()
     }
 
-    /// The instant of a tick, for timers of the system.
+    /// Converts a tick to an `Instant`, for system timers.
     pub(crate) fn instant_of(self, tick: Tick) -> Instant {
         self.started + Duration::from_millis(tick.0)
     }
@@ -38,7 +38,7 @@ impl Clock {
 /// A random number, so that many nodes do not connect in the same instant.
 pub fn jitter() -> u64 {
     let mut bytes = [0; 8];
-    // Without randomness all nodes wait equally long.
+    // If no randomness is available, there is simply no jitter.
     let _ = getrandom::fill(&mut bytes);
     u64::from_le_bytes(bytes)
 }

@@ -28,14 +28,14 @@ pub struct Lifecycle {
     phase: watch::Sender<NodePhase>,
     has_failed: watch::Sender<bool>,
     has_started: watch::Sender<bool>,
-    /// An operator drained this node.
+    /// True if an operator has drained this node.
     sends_clients_away: AtomicBool,
     /// Why a peer rejected this node permanently.
     refusal: OnceLock<String>,
 }
 
 impl Default for Lifecycle {
-    /// For a node that starts.
+    /// The state of a node that is starting.
     fn default() -> Self {
         Self {
             phase: watch::Sender::new(NodePhase::Serving),
@@ -48,17 +48,18 @@ impl Default for Lifecycle {
 }
 
 impl Lifecycle {
-    /// The current phase and every later one.
+    /// Subscribes to phase changes.
     pub fn phase(&self) -> watch::Receiver<NodePhase> {
         self.phase.subscribe()
     }
 
-    /// Every thread has opened the file descriptors that it cannot run without.
+    /// Signals that every thread has opened the file descriptors that it cannot run without.
     pub fn finish_startup(&self) {
         self.has_started.send_replace(true);
     }
 
-    /// Listeners wait for this before they accept, or clients could take all file descriptors first.
+    /// Waits until startup has finished. Listeners call this before they accept, or clients could use up all file
+    /// descriptors first.
     pub async fn started(&self) {
         let _ = self.has_started.subscribe().wait_for(|has_started| *has_started).await;
     }

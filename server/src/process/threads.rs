@@ -8,7 +8,7 @@ use std::{
 
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
-/// Returns once the thread's runtime has its file descriptors.
+/// Spawns a thread with its own runtime, and returns once that runtime has opened its file descriptors.
 pub fn spawn(name: &str, run: impl FnOnce(&LocalRuntime) + Send + 'static) -> io::Result<JoinHandle<()>> {
     let (failure, failed) = mpsc::channel();
     let body = move || match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {

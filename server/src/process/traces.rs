@@ -22,7 +22,7 @@ struct Sampled {
     collector: Exporter,
     /// One request in this many starts a trace; 0 for none.
     one_in: u32,
-    /// Requests that belonged to no trace.
+    /// Number of requests that arrived without a trace, for sampling.
     untraced: AtomicU32,
 }
 
@@ -54,7 +54,7 @@ impl Traces {
         self.0.is_some()
     }
 
-    /// The part of a request that has arrived. It belongs to the trace that the request names, or may begin one.
+    /// Starts the span of an incoming request. It joins the trace in `traceparent`, or may start a new one.
     pub fn arrived(&self, name: String, traceparent: Option<TraceContext>) -> Option<TraceSpan> {
         let Sampled { collector, one_in, untraced } = self.0.as_ref()?;
         if traceparent.is_none() && untraced.fetch_add(1, Ordering::Relaxed).checked_rem(*one_in) != Some(0) {

@@ -1,5 +1,5 @@
-//! Handles `Kv.changes`, the long poll behind watches. It returns this node's recent writes that match the request. If
-//! the client has seen all of them, it waits for the next one.
+//! Handles `Kv.changes`, the long poll behind watches (clients' streams of writes). It returns this node's recent
+//! writes that match the request. If the client has seen all of them, it waits for the next one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,11 +26,11 @@ use tokio::{
 use super::listing::needs_groups;
 use crate::{membership::RingSnapshot, process::clock::wall_ms, worker::NodeParts};
 
-/// The longest that a leaving node holds a request. Its readers must see its view fence before it is gone, or they get
-/// a gap.
+/// Maximum long-poll time on a node that is leaving the ring. Before it exits, its readers must learn that it has
+/// stopped accepting writes as an owner (its view fence), or they have to assume that they missed writes.
 const LEAVING_WAIT_MS: u32 = 50;
 
-/// The next changes for a reader, at least one unless it has waited for as long as it wants or the ring changes.
+/// Returns a reader's next changes. The page is empty only if the wait has timed out or the ring has changed.
 pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
     let (recent, bucket) = (node.store.recent_writes(), asked.bucket.as_deref().map(str::as_bytes));
     let (mut newest, mut rings) = (recent.newest(), node.membership.changes());
@@ -48,11 +48,12 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     let (mut begin, mut reached) = (None, 0);
     loop {
         newest.borrow_and_update();
-        // Before the log is read, so that the log has what the writes that have ended stored here.
+        // Take the counts before reading the log, so that the log contains every local write that is counted as
+        // finished.
         let (writes_begun, writes_ended) = node.writes_in_flight.counts(bucket);
         let Excerpt { from: start, next, last, since_ms, announcement, highest_clock, writes, .. } =
             recent.read(bucket, from);
-        // What the log has evicted meanwhile is a gap, and the reader must learn of it.
+        // Entries that the log has evicted meanwhile are a gap, which must be reported to the reader.
         let from_here = begin.filter(|_| start == reached).unwrap_or(start);
         begin = Some(from_here);
         let mut page = ChangesPage {

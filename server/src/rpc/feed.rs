@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::listing::corrupt;
 use crate::{membership::RingSnapshot, range_reads::FOR_CLIENTS, worker::NodeParts};
 
-/// A page of a scan reads no further chunk after this long, because other requests wait for its thread.
+/// Time limit after which a scan page reads no further chunk, because other requests are waiting for its thread.
 const SCAN_TIME: Duration = Duration::from_millis(2);
 
 pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Page, Failure> {
@@ -25,13 +25,15 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
     let known = Arc::clone(&rings.borrow_and_update());
     let (layout, segment) = (known.layout(), asked.segment);
     let until = Instant::now() + Duration::from_millis(asked.wait_ms.into());
-    // Before the log is read, so that it has all that a complete partition has received.
+    // Check completeness before reading the log, so that the log has all writes of the partitions that are reported as
+    // complete.
     let owned = || segment.partitions(layout.partition_bits).filter(|partition| is_owner(&known, *partition));
     let incomplete = owned().filter(|partition| !node.membership.is_complete(&known, *partition)).collect();
     let page = loop {
         if let Some(after) = asked.scan {
             let first = layout.partition(&after.id());
-            // Also those that it is handing over: if the move is reverted, it owns them again without logging them.
+            // Include partitions that this node is handing off: if the move is reverted, it owns them again without new
+            // log entries.
             let partitions = segment.partitions(layout.partition_bits);
             let (partitions, bits) = (first.max(partitions.start)..partitions.end, layout.partition_bits);
             let request = asked.clone();

@@ -25,22 +25,24 @@ use tokio::{task::yield_now, time::sleep};
 use super::listing::{check_owner_of, corrupt};
 use crate::{maintenance::prefetch, process::clock::wall_ms, range_reads::FOR_CLIENTS, worker::Driver};
 
-/// Most bytes of records whose values a list includes. The client fetches the other values separately, where a round
-/// trip adds little.
+/// Maximum record bytes per list for which values are returned inline. The client fetches the remaining values
+/// separately; at that size, an extra round trip matters little.
 const VALUES_BYTES_MAX: usize = 256 << 10;
 
-/// The bytes of records that are read without a pause.
+/// Number of record bytes to read before yielding.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The records that are skipped without a pause, unless they reach [`CHUNK_BYTES`] first.
+/// Number of records to skip before yielding, unless they reach [`CHUNK_BYTES`] first.
 const CHUNK_RECORDS: usize = 256;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How often a ranking polls for the end of a running commit. It would rather lag than wait for a stalled disk.
+/// Maximum number of polls while a ranking read waits for a commit in progress. After that, it returns slightly stale
+/// data rather than wait for a stalled disk.
 const COMMIT_POLLS_MAX: usize = 50;
 
-/// Keeps `index_wait` at the time for which it has waited for a ranking to be built.
+/// Returns a page from this node's replica. Records in `index_wait` how long it has waited for a ranking's index to be
+/// built.
 pub(super) async fn owner_list(
     driver: &Driver,
     header: &RequestHeader,

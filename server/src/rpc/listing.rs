@@ -33,8 +33,8 @@ pub(super) fn corrupt(error: ScanError) -> Failure {
     Failure::with_message(ErrorCode::Corrupt, error.to_string())
 }
 
-/// Fails unless this node has all of a key's partition, and the caller counts its quorum among the same owners as this
-/// node. Epoch 0 means that the caller sent none.
+/// Fails unless this node has a complete copy of the key's partition, and agrees with the caller on its owners. An
+/// epoch (layout version) of 0 means that the caller sent none.
 pub fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(), Failure> {
     let known = driver.ring_snapshot();
     let (layout, partition) = (known.layout(), known.layout().partition(&key.id()));

@@ -53,9 +53,9 @@ struct Peer {
     share: Rc<ConnectionQuota>,
     caller: NodeId,
     process: ProcessId,
-    /// Whether the connection carries the caller's maintenance rather than its clients' requests.
+    /// True if the connection carries the peer's background repair traffic rather than its clients' requests.
     is_bulk: bool,
-    /// The epoch at which the caller's node index was last looked up, and the index.
+    /// Cache of the caller's node index, with the epoch (layout version) at which it was looked up.
     index: Cell<(u64, Option<NodeIndex>)>,
     audit: AnswerAudit,
 }

@@ -19,19 +19,20 @@ use crate::{
 /// The permission that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// To be a user, if the cluster has any.
+    /// The caller must be an authenticated user, if the cluster has users.
     User,
-    /// The handler checks each operation by its bucket.
+    /// The handler authorizes each operation according to its bucket.
     Buckets,
-    /// Like `Backup`, but a refusal asks for an operator, since most administrative commands begin with this call.
+    /// Like `Backup`, but the error message asks for the operator role, since most administrative commands begin with
+    /// this call.
     Overview,
-    /// To own a bucket, or be an operator. The handler checks which buckets a request concerns.
+    /// The caller must own a bucket, or be an operator. The handler checks which buckets a request concerns.
     Owner,
-    /// To have the backup role, or be an operator.
+    /// The caller must have the backup role, or be an operator.
     Backup,
-    /// To be an operator.
+    /// The caller must be an operator.
     Operator,
-    /// The same, and the call is noted in the audit log, because it changes something.
+    /// Like `Operator`, and the call is written to the audit log, because it changes state.
     Act,
 }
 

@@ -19,10 +19,10 @@ use dynamo::operation::{ErrorCode, Failure};
 
 use crate::process::counters::Counters;
 
-/// How long a refused caller should wait: the time of a few batches, after which there is capacity again.
+/// The retry delay suggested to a rejected caller: the duration of a few batches, after which there is capacity again.
 const RETRY_AFTER_MS: u32 = 20;
 
-/// For how long replies report that writes were held back.
+/// How long after a write was throttled the connection's replies keep reporting that delay.
 const PACED_FOR: Duration = Duration::from_secs(2);
 
 /// Each call lowers a connection's peak by `1 / PEAK_DECAY`, so a burst of a thousand writes is forgotten after thirty
@@ -45,16 +45,16 @@ pub struct ConnectionQuota {
     counters: Arc<Counters>,
     operations: Cell<usize>,
     bytes: Cell<usize>,
-    /// Its operations in flight, weighted as a number of short writes, and the recent peak of that number.
+    /// The connection's operations in flight, weighted as a number of small writes, and the recent peak of that number.
     writes: Cell<usize>,
     peak: Cell<usize>,
-    /// For how long its latest writes were held back, and when.
+    /// How long the connection's latest writes were throttled, and when.
     paced: Cell<Option<(Duration, Instant)>>,
     operations_max: usize,
     bytes_max: usize,
 }
 
-/// Admitted work; it counts until this is dropped.
+/// A permit for admitted work, which counts toward the limits until it is dropped.
 #[derive(Debug)]
 pub struct Admitted {
     share: Rc<ConnectionQuota>,

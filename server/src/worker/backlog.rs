@@ -11,14 +11,14 @@ use dynamo::operation::{ErrorCode, Failure, Outcome, Reply};
 use schema::convert::found_bytes;
 use wire::ConnectionHandle;
 
-/// Smaller replies are not counted: they fit into what a connection may have waiting anyway.
+/// Replies below this size are not counted, because the per-connection limit is enough for them.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// Roughly the bytes of a result beside its values.
+/// Approximate size of a result, excluding its values.
 const RESULT_BYTES: usize = 256;
 
-/// How long a caller should wait when its reply exceeded the limit: by then the waiting replies have been read, or their connections have
-/// ended.
+/// The retry delay suggested to a caller whose reply exceeded the limit. By then, the queued replies have been read, or
+/// their connections have closed.
 const RETRY_AFTER_MS: u32 = 100;
 
 /// The bytes of large replies that wait to be sent, and their limit.
@@ -28,7 +28,7 @@ pub struct Backlog {
     bytes_max: usize,
 }
 
-/// The part of the limit that one reply takes.
+/// One reply's reservation against the limit.
 #[derive(Debug)]
 struct Claim {
     backlog: Arc<Backlog>,

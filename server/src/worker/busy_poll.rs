@@ -32,7 +32,8 @@ impl BusyPoll {
         }
     }
 
-    /// Polls whenever that is requested, forever. `is_taken` is set while any worker of the node is polling.
+    /// Runs the busy-poll loop, which polls on request. Never returns. `is_taken` is set while any worker of the node
+    /// is polling.
     pub(super) async fn run(&self, is_taken: &AtomicBool) {
         loop {
             self.wanted.notified().await;
@@ -47,7 +48,8 @@ impl BusyPoll {
         }
     }
 
-    /// Polls until nothing has happened for the length of the window, or until a yield takes too long; then it returns how long to rest.
+    /// Polls until the polling window passes without an event, or until a yield takes too long. In the latter case,
+    /// returns how long to back off.
     async fn poll(&self) -> Option<Duration> {
         loop {
             let event_at = self.event_at.get();

@@ -7,11 +7,11 @@ use store::{BucketContents, DiskContents};
 
 use super::NodeParts;
 
-/// Most buckets without a change log in a report: about 100 KB of JSON.
+/// Maximum number of buckets in a report, not counting those with a change log: about 100 KB of JSON.
 const BUCKETS_MAX: usize = 1_000;
 
 impl NodeParts {
-    /// May block.
+    /// Returns the node's disk usage. May block.
     pub fn disk_use(&self) -> NodeDisk {
         let DiskContents { data, tombstones, indexes, logs, hints, journals, unused, buckets } =
             self.store.disk_contents();

@@ -70,7 +70,8 @@ use crate::{
     process::{clock::wall_ms, counters::Counters, traces::TraceSpan},
 };
 
-/// Most answered operations that may wait for late replies of replicas: they only serve read repair, and each keeps its record in memory.
+/// Maximum number of completed operations that still wait for late replies from replicas. Those replies serve only read
+/// repair, and each such operation keeps its record in memory.
 const LINGERING_MAX: usize = 16_384;
 
 /// How long a read repair may wait to be sent; a later read finds the difference again.
@@ -79,12 +80,12 @@ const REPAIR_MS: u64 = 2_000;
 /// The state of a client's batch until its last operation has finished.
 #[derive(Debug)]
 struct Client {
-    /// Its operations, or `None` for those that were refused. Empty if another worker counts them.
+    /// The batch's operations, with `None` for those that were refused. Empty if another worker counts them.
     asked: Vec<Option<(Asked, Address)>>,
-    /// How many it has, and how many of those in `asked` have no reply yet.
+    /// The number of operations, and the number of those in `asked` that have no reply yet.
     operations: usize,
     unanswered: usize,
-    /// `None` for a node.
+    /// The client's identity; `None` if the caller is another node.
     identity: Option<Arc<Identity>>,
     began: Instant,
     /// When its latest part started.
@@ -92,7 +93,7 @@ struct Client {
     late_answers: Vec<LateAnswer>,
     /// The numbers of the operations that other nodes were asked to coordinate.
     forwards: Vec<(usize, NodeIndex)>,
-    /// Another node forwards it, and counts it as its client's.
+    /// True if another node forwarded the batch, and counts it in its own metrics.
     is_forwarded: bool,
     /// Its span, if it is traced.
     span: Option<TraceSpan>,
@@ -102,11 +103,11 @@ struct Client {
     /// Counts the batch for watches until this is dropped.
     write_call: Option<WriteCall>,
     background: Option<Running>,
-    /// By the number of the operation, until its reply.
+    /// Memory reservations by operation index, each held until that operation's reply.
     reserved: Vec<(usize, Reservation)>,
 }
 
-/// The parameters of a request beside its operations.
+/// The parameters of a request other than its operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallOptions {
     /// How many nodes have forwarded the request.

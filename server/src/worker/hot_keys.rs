@@ -1,5 +1,5 @@
-//! Finds hot keys, groups and buckets by counting client operations. Counting runs only for a while after it was
-//! requested; at other times, it costs one atomic load per operation.
+//! Finds hot keys, groups (keys stored together, like a Cassandra partition) and buckets by counting client operations.
+//! Counting runs only for a while after it was requested; at other times, it costs one atomic load per operation.
 
 use std::{
     borrow::Borrow,
@@ -24,14 +24,14 @@ use super::{
 /// How long a node keeps counting after a request.
 const COUNT_MS: u64 = 60_000;
 
-/// Most keys that a worker counts, and most groups and buckets. Beyond this, it drops at least the half with the fewest
-/// operations.
+/// Maximum number of keys that a worker tracks; the same limit applies to groups and to buckets. Beyond it, at least
+/// the colder half is dropped.
 const KEYS_MAX: usize = 8192;
 
 /// The counts of all workers.
 #[derive(Debug)]
 pub struct HotKeyCounts {
-    /// Since when they count, and until when; both are 0 while nobody asks. In ticks of the node's clock.
+    /// The start and end of the counting period, in ticks of the node's clock. Both are 0 while counting is off.
     since: AtomicU64,
     until: AtomicU64,
     workers: Vec<Mutex<Tally>>,
@@ -41,7 +41,7 @@ pub struct HotKeyCounts {
 #[derive(Debug, Default)]
 struct Tally {
     keys: Counted<StoreKey>,
-    /// By the bucket, a zero byte and the group.
+    /// Keyed by the bucket name, a zero byte and the group name.
     groups: Counted<Vec<u8>>,
     buckets: Counted<Vec<u8>>,
 }

@@ -17,7 +17,7 @@ use crate::access::Caller;
 pub struct Intake {
     pub driver: Rc<Driver>,
     pub quota: Rc<ConnectionQuota>,
-    /// `None` for another node, which has already authorized the client that it forwards for.
+    /// The authenticated client; `None` for another node, which has already authorized the client that it forwards for.
     pub caller: Option<Rc<Caller>>,
     /// False for work that continues on a drained node, such as eviction.
     pub is_for_clients: bool,
@@ -26,13 +26,13 @@ pub struct Intake {
 /// Operations that were started.
 pub(crate) struct StartedOperations {
     pub(crate) results: Results<Reply>,
-    /// Their buckets, if what they read counts for limits.
+    /// The operations' buckets, if the bytes that they read count toward rate limits.
     pub buckets: Vec<Bytes>,
 }
 
 impl Intake {
-    /// Admits `count` operations, decodes them with the limit of a value, and starts them. A failure refuses all of them before anything is done,
-    /// and is not counted yet.
+    /// Admits `count` operations, decodes them subject to the value size limit, and starts them. On failure, none has
+    /// been started, and the rejection is not yet counted in the metrics.
     pub(crate) fn begin(
         &self,
         terms: CallOptions,
@@ -54,8 +54,8 @@ impl Intake {
         Ok(StartedOperations { results: self.driver.execute(operations, terms, admitted, identity), buckets })
     }
 
-    /// Runs and counts a range read, if the caller may make it. Rate limits do not refuse it: a scan would miss keys, and
-    /// a watch changes. `items` gives the size of its result.
+    /// Authorizes, runs and records a range read. Rate limits never reject one, because a scan would then miss keys,
+    /// and a watch (change stream) would miss changes. `items` returns the size of the result.
     pub(crate) async fn read_range<T>(
         &self,
         read: &RangeRead<'_>,

@@ -37,7 +37,7 @@ fn totals(workers: &[OperationMetrics]) -> LoadCounts {
             Kind::Put => &mut totals.puts,
             Kind::Delete => &mut totals.deletes,
             Kind::List | Kind::Ranking | Kind::Scan => &mut totals.lists,
-            // These also poll an idle cluster.
+            // Skip change streams, whose consumers poll even when the cluster is idle.
             Kind::Watch | Kind::Feed => continue,
         };
         *total += ended.count;

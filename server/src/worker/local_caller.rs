@@ -35,18 +35,19 @@ use crate::{
 /// The timeout of the first attempts, as in clients: it leaves time to fail over from a frozen node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The first and the longest pause before a retry.
+/// The initial and maximum backoff before a retry.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Attempts in doubt after which an owner stops forwarding a write to the usual coordinator, which may be cut off from the others.
+/// After this many attempts with an unknown outcome, an owner stops forwarding a write to its usual coordinator, which
+/// may be cut off from the other nodes.
 const FORWARDED_ATTEMPTS_MAX: u32 = 2;
 
 /// After a stall, a write waits this long. If its caller has given up meanwhile, that is enough for the server to notice
 /// the cancellation and drop the request, which could otherwise undo the caller's later writes.
 const HANG_UP_WAIT: Duration = Duration::from_millis(50);
 
-/// A handle to a worker, for the protocols that it serves besides RPC.
+/// A handle to a worker, for protocols other than RPC.
 #[derive(Clone)]
 pub struct WorkerHandle(Rc<Driver>);
 
@@ -55,18 +56,18 @@ pub struct LocalCaller {
     driver: Rc<Driver>,
     quota: Rc<ConnectionQuota>,
     origin: Origin,
-    /// What serves the connection.
+    /// The name of the interface that serves the connection.
     interface: &'static str,
     /// The name that the caller gave in its first request.
     agent: OnceCell<String>,
     known: RefCell<Option<Known>>,
-    /// Until when this node is left alone, because it was overloaded.
+    /// After an `overloaded` error, this caller's attempts fail immediately until this time.
     refused_until: Cell<Option<Instant>>,
     /// Notified when an operator ends the connection.
     end: Rc<Notify>,
 }
 
-/// Whom the last request was made for. As a rule the next one has the same token.
+/// The cached authentication of the last request. The next one usually has the same token.
 struct Known {
     token: Vec<u8>,
     /// If the cluster has no users, tokens are ignored.
@@ -75,7 +76,7 @@ struct Known {
     watch: AbortHandle,
 }
 
-/// The parameters of a call besides its operations.
+/// The parameters of a call other than its operations.
 #[derive(Clone, Copy)]
 pub struct LocalCall<'a> {
     /// Empty for the user of the connection's certificate, or for an anonymous caller.

@@ -21,7 +21,8 @@ use dynamo::{
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
 };
 
-/// Most attempts for a write that may have been applied, if its error is unlikely to clear before its deadline.
+/// Maximum number of attempts for a write that may have been applied, if its error is unlikely to clear before its
+/// deadline.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// The source of ids for all local callers of a node.
@@ -37,12 +38,15 @@ pub(super) struct TrackedOperation {
     pub(super) operation: Operation,
     /// Whether an attempt may have been applied.
     pub(super) is_in_doubt: bool,
-    /// The lane that is freed at the end. `None` after a refused stamp: the new one may be too far ahead for other keys.
+    /// The lane to release when the operation ends. `None` after a strong write's timestamp (stamp) was rejected,
+    /// because its replacement may be too far ahead for other keys.
     lane: Option<OpId>,
     attempts: u32,
-    /// `None` if it can't have limits.
+    /// Chooses the highest version timestamp that each attempt may get; `None` if such limits do not apply to the
+    /// operation.
     limits: Option<Attempts>,
-    /// Its place in its batch, added to a new stamp: a register refuses equal stamps once it has evicted one of them.
+    /// The operation's index in its batch. It is added to a new stamp to keep stamps distinct, because a strong key
+    /// rejects a stamp that equals one that it has evicted.
     pub(super) position: u64,
 }
 
@@ -51,7 +55,7 @@ impl WriteIds {
         Self { client: random(), sequence: AtomicU64::new(1), free_lanes: Mutex::default() }
     }
 
-    /// Gives a write its id, which in a strong bucket is stamped with the clock `now`.
+    /// Assigns a write its id. In a strong (linearizable) bucket, the id contains a timestamp based on `now`.
     pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> TrackedOperation {
         let mut lane = None;
         if operation.action.is_write() && !operation.action.is_update() {

@@ -28,15 +28,16 @@ use crate::{
     process::{clock::Clock, counters::Counters, lifecycle::Lifecycle},
 };
 
-/// Most operations that other nodes may have in flight here, all their coordinators together. Beyond it this node answers `overloaded`, and
-/// the coordinator counts it as a replica that failed.
+/// Maximum total number of operations that peers may have in flight here. Beyond it, this node replies `overloaded`,
+/// which the coordinator counts as a replica failure.
 const PEER_OPERATIONS_MAX: usize = 262_144;
 
-/// Most bytes of large replies that may wait to be sent, all connections together: what a slow network takes in a second. The small replies
-/// of a thousand connections come on top, and are less than 64 MiB.
+/// Maximum total bytes of large replies that wait to be sent: about one second's worth on a slow network. Small replies
+/// are not included; those of a thousand connections take less than 64 MiB.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
-/// Connection slots that a large ring adds for each node: its link, its maintenance thread, and two requests about the ring.
+/// Extra connection slots per peer in a large ring: one for its workers, one for its maintenance thread, and two for
+/// requests about the ring.
 const SLOTS_PER_PEER: usize = 4;
 
 pub struct NodeParts {
@@ -52,8 +53,8 @@ pub struct NodeParts {
     /// How the workers reach the maintenance thread.
     pub maintenance: Arc<MaintenanceHandle>,
     pub reaping: Arc<ReapState>,
-    /// Shared while a rule change holds records that it will store again. An audit's drain waits for it, or they could
-    /// undo a delete that was reaped meanwhile.
+    /// Read-locked while a change of a bucket's conflict rule holds records that it will write back. Tombstone purging
+    /// waits for this lock, because those records could otherwise resurrect a deleted value.
     pub pruning: tokio::sync::RwLock<()>,
     pub regions: RegionHandle,
     /// One set for each worker.
@@ -61,7 +62,7 @@ pub struct NodeParts {
     /// Clients' operations, by worker.
     pub operation_metrics: Vec<OperationMetrics>,
     pub(super) load_history: LoadHistory,
-    /// What clients ask for most, counted on request.
+    /// Counts of the most requested keys, collected on demand.
     pub hot_keys: HotKeyCounts,
     pub slow_requests: RecentSlowRequests,
     /// Latencies of clients' calls and of the replica requests that they cause, by worker.

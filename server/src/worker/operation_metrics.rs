@@ -13,13 +13,13 @@ use crate::{
     process::counters::Count,
 };
 
-/// `bucket` is the level of the bucket, for operations that name none. `replica` is that of range reads: the client asks
-/// as many owners as its level needs.
+/// Labels for consistency levels. `bucket` stands for the bucket's default level. `replica` is used for range reads,
+/// where the client itself queries as many owners as its level needs.
 const LEVELS: [&str; 7] = ["bucket", "one", "available", "quorum", "all", "atomic", "replica"];
 
 const REPLICA_LEVEL: u8 = 6;
 
-/// The codes of errors are those that clients show.
+/// Labels for outcomes. The error codes are the same as in clients.
 const OUTCOMES: [&str; 21] = [
     "found",
     "siblings",
@@ -44,7 +44,7 @@ const OUTCOMES: [&str; 21] = [
     "conflict",
 ];
 
-/// The outcomes that are shown from the start, for operations that name no level.
+/// Outcomes that are exported before they first occur, for operations at the bucket's default level.
 const EXPECTED: [&str; 6] = ["internal", "unavailable", "quorum_timeout", "overloaded", "corrupt", "storage_full"];
 
 /// The operations that a node serves. Clients build the others from these: a trim, for example, from lists and deletes.
@@ -53,16 +53,16 @@ pub enum Kind {
     Get,
     Put,
     Delete,
-    /// A page or a count of a group.
+    /// A page or a count of a group (keys stored together in sorted order).
     List,
-    /// A page, a rank or a count of a ranking.
+    /// A page, a rank or a count of a ranking (a group ordered by score).
     Ranking,
     Scan,
     Watch,
     Feed,
 }
 
-/// What an operation asks for.
+/// The properties of an operation that metrics record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) kind: Kind,
@@ -163,7 +163,7 @@ impl Ending {
     const SIBLINGS: Self = Self(1);
     const NOT_FOUND: Self = Self(2);
     const STORED: Self = Self(3);
-    /// The caller of a range read went away, or had enough answers from other owners.
+    /// The caller of a range read disconnected, or had enough answers from other owners.
     pub(crate) const CANCELED: Self = Self(4);
 
     pub(crate) fn of(kind: Kind, outcome: &Outcome) -> Self {

@@ -18,10 +18,10 @@ use tokio::time::sleep;
 use super::{CallOptions, ConnectionQuota, Driver, Intake, Results, local_writes::TrackedOperation, refusal};
 use crate::process::clock::wall_ms;
 
-/// The timeout of one attempt. Pacing may delay a batch by a part of it.
+/// The timeout of one attempt. Write throttling may use up part of it.
 const ATTEMPT_TIMEOUT_MS: u32 = 2_000;
 
-/// No attempt begins later than this, so that the caller receives a failure before its own timeout.
+/// No retry starts after this long, so that the caller receives a failure before its own timeout.
 const RETRY_FOR: Duration = Duration::from_secs(5);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ impl OwnOperations {
         Self(Intake { driver: Rc::clone(driver), quota, caller: None, is_for_clients: false })
     }
 
-    /// For the requests of a client, which a drain waits for.
+    /// Like `new`, for operations on behalf of a client. Draining the node waits for these.
     pub fn for_client(driver: &Rc<Driver>) -> Self {
         Self(Intake { is_for_clients: true, ..Self::new(driver).0 })
     }

@@ -21,13 +21,13 @@ const PAUSE_RATIO: f64 = 1.5;
 /// The longest pause, so that a round that was prolonged by a stall does not cause another stall.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Timers are no more exact than this. Calls can join a round for this long, and a shorter pause is skipped.
+/// The timer resolution. Calls can join a round for this long after it starts, and shorter pauses are skipped.
 const SLACK: Duration = Duration::from_millis(2);
 
-/// For how long after a foreground call its client counts as present.
+/// How long throttling stays active after a foreground call.
 const PRESENT_MS: u64 = 250;
 
-/// Shared by the workers of a node.
+/// The throttling state, shared by the workers of a node.
 #[derive(Debug)]
 pub(super) struct Pacing {
     foreground_until: AtomicU64,
@@ -37,7 +37,7 @@ pub(super) struct Pacing {
 #[derive(Debug)]
 struct Round {
     calls: usize,
-    /// When it began or, without calls, when the next one may.
+    /// When the round began or, if no calls are running, when the next round may begin.
     start: Instant,
 }
 
@@ -57,7 +57,7 @@ impl Pacing {
         }
     }
 
-    /// When a background call should ask again; `None` if it may run now.
+    /// Returns when a background call should check again; `None` if it may run now.
     pub(super) fn paused_until(&self, now: Instant, tick: Tick) -> Option<Instant> {
         (tick.0 < self.foreground_until.load(Relaxed)).then(|| self.round().paused_until(now))?
     }

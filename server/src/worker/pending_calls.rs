@@ -62,7 +62,7 @@ impl<R, C> PendingCalls<R, C> {
         if batch.missing == 0
             && let Some(caller) = batch.caller.take()
         {
-            // The caller may be gone.
+            // The caller may have disconnected.
             let _ = caller.send(self.take(call));
         }
     }

@@ -22,30 +22,32 @@ use dynamo::{
 use store::Snapshot;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Shorter records are bounded well enough by the limit on operations.
+/// Records below this size are not counted, because the limit on operations bounds them well enough.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
-/// A record is read, rewritten, journaled and sent to two peers, so the limit is this fraction of that for requests.
+/// Number of copies of a record in flight: it is read, rewritten, journaled and sent to two peers. The limit is the
+/// byte limit for requests divided by this.
 const COPIES: usize = 4;
 
-/// One value of the default maximum size.
+/// Minimum size of the congestion window: one value of the default maximum size.
 const WINDOW_BYTES_MIN: u32 = 1 << 20;
 
-/// What a success adds to the window: a thousand of them restore the default.
+/// The increase of the window per successful operation. A thousand successes restore the default.
 const WINDOW_STEP_BYTES: u32 = 16 << 10;
 
-/// An operation that is unavailable sooner has found its owners down, which indicates nothing about load.
+/// Minimum duration for an `unavailable` error to count as congestion. A faster one means that the owners are down,
+/// which says nothing about load.
 const CONGESTION_DELAY_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct RecordMemory {
     free_bytes: Arc<Semaphore>,
     bytes_max: u32,
-    /// Records are weighted so that this many bytes of them fill the limit.
+    /// The congestion window. Reservations are scaled so that this many record bytes fill the limit.
     window_bytes: AtomicU32,
 }
 
-/// Counts a record until it is dropped.
+/// A record's memory reservation, which is released when it is dropped.
 pub(super) type Reservation = OwnedSemaphorePermit;
 
 impl RecordMemory {

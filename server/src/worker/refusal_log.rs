@@ -10,10 +10,10 @@ use std::{
 
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Lines for one address in a window, so that a noisy caller does not hide the others.
+/// Maximum number of lines per address in one time window, so that a noisy caller does not hide the others.
 const LINES_MAX: u32 = 5;
 
-/// Addresses that get lines in a window.
+/// Maximum number of addresses that are logged in one time window.
 const ADDRESSES_MAX: usize = 100;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(crate) struct RefusalLog {
 }
 
 impl RefusalLog {
-    /// If this refusal gets a line: how many were suppressed since the last one.
+    /// If this denial should be logged, returns the number that were suppressed since the last line.
     pub(super) fn admit(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
         if self.window_start.is_none_or(|start| now >= start + WINDOW) {
             self.window_start = Some(now);

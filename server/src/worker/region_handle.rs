@@ -20,13 +20,14 @@ use reports::regions::{RegionAction, RegionsReport};
 use schema::convert::SetBucket;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Most bytes of streamed records that wait for the thread. Other messages are bounded by admission control.
+/// Maximum bytes of records that are queued for streaming to other regions. Other messages are bounded by admission
+/// control.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
 type Answer<T> = oneshot::Sender<Result<T, Failure>>;
 
 pub enum Message {
-    /// Without the records that did not fit.
+    /// Keys to stream to other regions, each with its record, or `None` if the record exceeded the byte limit.
     Stream(Vec<(StoreKey, Option<Bytes>)>),
     Replicate(Vec<LocalWrite>, Tick, Answer<Vec<Reply>>),
     Forward(Vec<Operation>, Tick, Answer<Vec<Reply>>),
@@ -36,7 +37,8 @@ pub enum Message {
     ConfirmBucket(String, BucketProperties, Answer<()>),
     Audit(RegionAsk, Answer<reap::Reply>),
     Drain(Answer<()>),
-    /// Answered at once. Writes that the thread has admitted have been submitted by then.
+    /// A barrier that is answered as soon as it is received. By then, all writes that the thread has admitted have been
+    /// submitted.
     Turn(Answer<()>),
     /// Answered when the queues are empty.
     Flush(Answer<()>),
@@ -50,7 +52,7 @@ pub struct RegionHandle {
     waiting_bytes: AtomicUsize,
     /// Open connections from other regions.
     pub connections: AtomicUsize,
-    /// This node's links with the names of their regions, updated every tick.
+    /// The status of this node's link to each region, with the region's name. Updated on every timer tick.
     pub links: watch::Sender<Vec<(String, LinkReport)>>,
 }
 

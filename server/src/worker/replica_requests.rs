@@ -41,15 +41,15 @@ pub(crate) struct ReplicaRequests {
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
     pub id: NodeId,
-    /// Its index, when the call arrived.
+    /// The sender's node index at the time the call arrived.
     pub index: Option<NodeIndex>,
     pub epoch: u64,
     pub mark: Mark,
 }
 
 impl Sender {
-    /// Whether a call may write: its records could otherwise undo a delete whose tombstone was reaped. The writes must be
-    /// submitted before this thread does anything else.
+    /// Returns true if this call may write. Otherwise, its records could resurrect a deleted value whose tombstone was
+    /// purged. The writes must be submitted before this thread does anything else.
     pub fn may_write(&self, node: &NodeParts, layout: &Layout) -> bool {
         let known = self.index.and_then(|index| layout.member(index)).filter(|member| member.id == self.id);
         let member = known.or_else(|| layout.member(layout.index_of(self.id)?));

@@ -1,4 +1,5 @@
-//! Describes a client request for metrics and reports: its kind, and the key, group or key range that it targets.
+//! Describes a client request for metrics and reports: its kind, and the key, key range or group (keys stored together,
+//! like a Cassandra partition) that it targets.
 
 use dynamo::{
     feed::log::ALL_BUCKETS,
@@ -15,7 +16,7 @@ pub(crate) struct Request<'r> {
     pub(crate) target: Target<'r>,
 }
 
-/// What an operation reads or writes.
+/// The target that an operation reads or writes.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'r> {
     Key(&'r Address),
@@ -23,7 +24,8 @@ pub enum Target<'r> {
         bucket: &'r str,
         group: &'r [u8],
     },
-    /// The keys that begin with `prefix`. Both are stored names, and `None` stands for all buckets.
+    /// The keys in a bucket that begin with `prefix`. Bucket and prefix are in their stored form, and a bucket of
+    /// `None` means all buckets.
     Keys {
         bucket: Option<&'r str>,
         prefix: &'r [u8],

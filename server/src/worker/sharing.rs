@@ -13,10 +13,10 @@ use std::{
 
 use dynamo::tick::Tick;
 
-/// The reads of a smaller batch take less time than offloading them.
+/// Minimum number of reads in an offloaded batch. Executing a smaller batch is faster than offloading it.
 pub(super) const SHARED_READS_MIN: usize = 64;
 
-/// With fewer workers, there is no CPU to spare beside the kernel's work for the connection.
+/// Minimum number of workers for offloading. With fewer, the kernel's network processing leaves no CPU to spare.
 const WORKERS_MIN: usize = 3;
 
 /// A worker is busy if coordinating reads took `1 / BUSY_PARTS` of the last `MEASURED_FOR`. Decoding, encoding and the
@@ -27,29 +27,29 @@ const MEASURED_FOR: Duration = Duration::from_millis(10);
 /// A busy worker offloads calls for this long, and then measures again.
 const SHARED_FOR: Duration = Duration::from_millis(500);
 
-/// This many helpers can keep up with the reads that one worker decodes and encodes. More would only have colder
-/// caches.
+/// Maximum number of workers to offload to (helpers). This many keep up with the reads that one worker can decode and
+/// encode; more would only have colder CPU caches.
 const HELPERS_MAX: usize = 2;
 
-/// Most offloaded calls at a time. Their replies count toward no limit yet, and a helper that is busy with something
-/// else gets no more.
+/// Maximum number of offloaded calls in flight. It bounds the memory of their replies, which no other limit covers yet,
+/// and the backlog of a busy helper.
 const IN_FLIGHT_MAX: usize = 2 * HELPERS_MAX;
 
-/// A worker is idle after so long without a call of its own.
+/// A worker counts as idle after this long without a call of its own.
 const IDLE_MS: u64 = 20;
 
 /// When each worker of a node last had a call of its own.
 pub(super) struct LastCalls(Vec<LastCall>);
 
-/// Aligned to a cache line of its own.
+/// The time of one worker's last call, aligned to its own cache line.
 #[derive(Default)]
 #[repr(align(128))]
 struct LastCall(AtomicU64);
 
-/// What one worker knows of its own load.
+/// One worker's measurements of its own load.
 pub(super) struct Sharing {
     worker: usize,
-    /// Since when it measures, and how long its reads have taken since.
+    /// The start of the current measurement, and the time spent on reads since then.
     measured: Cell<(Instant, Duration)>,
     shares_until: Cell<Instant>,
     handed_over: Cell<usize>,

@@ -7,7 +7,7 @@ use std::{
 
 use reports::diagnosis::{SlowRequest, SlowRequests};
 
-/// With the longest names they take about 500 KB.
+/// Maximum number of requests to keep. With the longest names, they take about 500 KB.
 const REQUESTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use dynamo::{coordinator::HEARTBEAT_MS, hedging::WRITE_SILENCE_MS, tick::Tick};
 /// rounding.
 const STALL_MS: u64 = WRITE_SILENCE_MS - 5;
 
-/// A busy worker can be twice as late without counting as stalled.
+/// The tick interval. A busy worker's tick can be late by twice this much without counting as a stall.
 const TICK_MS: u64 = STALL_MS / 3;
 
 /// How long workers keep ticking after a write.
@@ -27,14 +27,14 @@ const OVERDUE_MS: u64 = 100;
 /// After this many further ticks, a worker has polled every socket that became ready during a stall.
 const BACKLOG_TICKS: u64 = 3;
 
-/// Shared by the workers, because a write from another owner may be waiting for any of them.
+/// The stall detector. It is shared by all workers, because a write from another owner may be waiting for any of them.
 #[derive(Debug)]
 pub(super) struct Stalls {
-    /// By worker.
+    /// The time of each worker's last tick.
     ticked: Vec<AtomicU64>,
     ended: AtomicU64,
     active_until: AtomicU64,
-    /// By worker.
+    /// Each worker's recorded stalls.
     logs: Vec<Mutex<StallLog>>,
 }
 
@@ -44,7 +44,8 @@ pub(super) struct StallLog {
     ticks: u64,
     /// The last tick, and when the next one is due.
     interval: Option<(Tick, Tick)>,
-    /// Oldest first. Each is longer than all later ones, which keeps the list short: no other can be the longest.
+    /// Recorded stalls, oldest first. A stall is dropped when a later one is at least as long, because only the longest
+    /// since a given time matters.
     stalls: Vec<Stall>,
 }
 
@@ -52,7 +53,7 @@ pub(super) struct StallLog {
 struct Stall {
     start: Tick,
     end: Tick,
-    /// The number of ticks before it.
+    /// The number of ticks before the stall.
     ticks: u64,
 }
 

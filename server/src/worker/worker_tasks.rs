@@ -10,7 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
 
-/// Most tasks that may wait at a worker. It takes them between two requests, so that only a flood of new connections comes near it.
+/// Maximum number of queued tasks per worker. A worker runs them between requests, so only a flood of new connections
+/// comes near this limit.
 const WAITING_MAX: usize = 1_024;
 
 type Task = Box<dyn FnOnce(&Rc<Driver>) + Send>;
@@ -40,14 +41,14 @@ impl WorkerTasks {
         let _ = self.0[worker].sender.send(Box::new(task)).await;
     }
 
-    /// How many operations are in flight on the partition with this prefix, over all workers: each has its own coordinator. `None` if one
-    /// of them does not answer.
+    /// Returns the number of operations in flight on the partition with this hash prefix, summed over all workers'
+    /// coordinators. Returns `None` if a worker does not respond.
     pub async fn running(&self, prefix: u32) -> Option<usize> {
         let mut running = 0;
         for worker in 0..self.0.len() {
             let (answer, answered) = oneshot::channel();
             let tell = move |driver: &Rc<Driver>| {
-                // The caller may be gone.
+                // The caller may have stopped waiting.
                 let _ = answer.send(driver.in_flight_on(prefix));
             };
             self.give(worker, tell).await;

@@ -15,7 +15,7 @@ pub struct WritesInFlight(Mutex<Calls>);
 #[derive(Debug, Default)]
 struct Calls {
     begun: u64,
-    /// By number, each with its bucket unless it writes to several.
+    /// The calls in flight by sequence number, each with its bucket, or `None` if it writes to several.
     running: BTreeMap<u64, Option<Bytes>>,
 }
 
@@ -27,7 +27,7 @@ pub struct WriteCall {
 }
 
 impl WritesInFlight {
-    /// `None` if the call has no write.
+    /// Registers a call as in flight. Returns `None` if it contains no write.
     pub(super) fn begin(self: &Arc<Self>, operations: &[Result<Command, Failure>]) -> Option<WriteCall> {
         let writes = operations.iter().flatten().filter(|operation| operation.action.is_write());
         let mut buckets = writes.map(|operation| &operation.address.bucket);
@@ -43,7 +43,8 @@ impl WritesInFlight {
         WriteCall { calls: Arc::clone(self), number }
     }
 
-    /// How many calls have begun, and the number up to which all that write to this bucket, or to any, have ended.
+    /// Returns the number of calls that have begun, and the sequence number up to which all calls that write to
+    /// `bucket` (any bucket if `None`) have finished.
     pub fn counts(&self, bucket: Option<&[u8]>) -> (u64, u64) {
         let calls = self.lock();
         let mut running = calls.running.iter();

@@ -23,7 +23,7 @@ const LOG: &str = "server::peer::discovery";
 /// The interval between probes while a member is unreachable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The timeout for the TCP connection, and for the whole probe of a node that may be short of CPU.
+/// Timeouts for the TCP connection, and for the whole probe, which allows for a peer that is short of CPU.
 const TCP_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to poll a random node for its epoch. An idle ring without gossip has no other way to learn it.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The interval for a joining node, which gets no traffic while it waits for the commit that adds it.
+/// The poll interval of a joining node, which gets no traffic while it waits for the commit that adds it.
 const POLL_INTERVAL_OUTSIDE: Duration = Duration::from_millis(500);
 
 /// The layout to fetch next.
@@ -43,13 +43,13 @@ enum Missing {
 
 /// No node returned the layout.
 struct FetchError {
-    /// The error of the last one.
+    /// The error from the last node that was asked.
     last: Failure,
     /// A node that has newer layouts, but has pruned this one.
     pruned_by: Option<Member>,
 }
 
-/// Never returns.
+/// Runs the fetch loop. Never returns.
 pub(crate) async fn fetch_missing_layouts(host: &NodeHost) {
     let (mut newest, mut sources) = (0, BTreeSet::new());
     loop {

@@ -32,19 +32,21 @@ const LOG: &str = "server::membership::secrets";
 /// How often the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longer than a peer's workers take to adopt a secret that its handshake already accepts.
+/// How long to wait for peers' workers to adopt a secret that their node already accepts in handshakes.
 const ADOPTION_TIME: Duration = Duration::from_secs(3);
 
-/// How long a replaced secret stays valid, for slower peers and for the contexts that clients hold.
+/// How long a replaced secret stays valid, for slower peers and for the context tokens that clients still hold.
 const OVERLAP: Duration = Duration::from_secs(600);
 
-/// How many addresses a restarted node asks whether an earlier secret is still valid. Each costs a connection.
+/// Maximum number of addresses that a restarted node asks whether an old secret is still valid. Each costs a
+/// connection.
 const CONFIRMERS_MAX: usize = 16;
 
-/// How often it asks again, and so about how much longer than its peers it can accept that secret.
+/// How often a restarted node repeats that query. It may accept an old secret for about this much longer than its
+/// peers.
 const WITNESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Before the node serves, restores those of its earlier secrets that are known to be still valid.
+/// Restores this node's old secrets that are known to be still valid. Runs before the node starts serving.
 pub(crate) async fn resume(connector: &Connector) {
     let (config, secrets) = (&*connector.config, &connector.membership.secrets);
     let (wanted, mut earlier) = (&config.cluster.secret, load(config).unwrap_or_default());

@@ -25,19 +25,19 @@ const LOG: &str = "server::maintenance::spread";
 /// The interval between syncs, and so the typical staleness after a failed push.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
-/// While the table is pending, the backoff is this fraction of the time waited so far, within the limits below.
-/// Founders that start together serve at once, and a long wait costs little.
+/// While the user table is pending, the backoff is the time waited so far divided by this, within the limits below. The
+/// initial members of a new ring therefore sync quickly, and a long wait costs little.
 const PENDING_PAUSE_DIVISOR: u32 = 20;
 const PENDING_PAUSE_MIN: Duration = Duration::from_millis(10);
 const PENDING_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// How often the log says that the table is still pending.
+/// How often to log a warning that the user table is still pending.
 const PENDING_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The fan-out of a push.
 const CALLS_MAX: usize = 32;
 
-/// Never returns.
+/// Runs the sync loop. Never returns.
 pub(crate) async fn spread(host: &NodeHost) {
     let (access, membership) = (&host.node.access, &host.node.membership);
     let (mut is_first, started) = (true, Instant::now());
@@ -49,8 +49,8 @@ pub(crate) async fn spread(host: &NodeHost) {
         let mut answers: Vec<Option<bool>> = Vec::new();
         if is_first || access.is_pending() {
             let asks_all = match access.is_pending() {
-                // Among founders, one node must get replies from a majority: an acceptor or, if that takes long, any
-                // node.
+                // In a new ring, one node must get replies from a majority: a Paxos acceptor or, if that takes too
+                // long, any node.
                 true => std::mem::take(&mut is_overdue) || known.is_acceptor(membership.id) || !known.is_large(),
                 false => !access.is_relayed(),
             };
@@ -62,7 +62,7 @@ pub(crate) async fn spread(host: &NodeHost) {
         } else if !others.is_empty() {
             compare(&client, others[jitter() as usize % others.len()]).await;
         }
-        // The last member that was not prepared may have left the ring.
+        // The last member that was not prepared for an upgrade may have left the ring.
         if let Err(failure) = host.blocking(|host| host.advance_version()).await {
             tracing::warn!(target: LOG, "{}", failure.message);
         }

@@ -22,7 +22,7 @@ use server::worker::region_handle::Message;
 use super::{BucketPages, PAGE_DELETES_MAX, continue_if};
 use crate::host::NodeHost;
 
-/// A page ends once its records have the size of a client's largest batch.
+/// Size limit for the records in a page: the same as for a client's batch.
 const PAGE_BYTES: usize = schema::convert::BATCH_BYTES_MAX;
 
 #[derive(Default)]
@@ -33,8 +33,8 @@ struct Page {
 }
 
 impl BucketPages {
-    /// Reads the keys of a page from all owners, and stores the result on a majority. Until then, a value may have lost
-    /// to a write that none of its replicas has.
+    /// Reads the keys of a page from all owners, and stores the merged records on a majority. Without this step, a
+    /// value may have lost to a write that none of the value's replicas has received.
     pub(super) async fn merge(&self, bucket: String, cursor: &Cursor) -> Result<DropPage, Failure> {
         self.check(Role::Owner, &bucket)?;
         let (_turn, scanned) = (self.turn.lock().await, Some(bucket.clone()));

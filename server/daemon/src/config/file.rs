@@ -10,7 +10,7 @@ use std::{
 use server::config::{Secret, check::SECRET_BYTES_MIN};
 use toml::{Table, de::DeTable};
 
-/// Largest file that is read: thousands of members and buckets take far less.
+/// Maximum size of a configuration file. Thousands of members and buckets take far less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Spellings of true and false in other languages and tools.

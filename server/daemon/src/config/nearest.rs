@@ -1,6 +1,6 @@
 //! Suggests corrections for typos, by edit distance.
 
-/// The known name nearest to `name`, unless none is near.
+/// Returns the known name with the smallest edit distance from `name`, or `None` if none is close enough.
 pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     known
         .map(|candidate| (strsim::levenshtein(&name.to_lowercase(), candidate), candidate))

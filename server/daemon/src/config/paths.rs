@@ -2,7 +2,7 @@
 //! the working directory. `~` expands to the home directory.
 //!
 //! Earlier releases resolved every path against the working directory, and took `~` and quotes literally. Such a legacy
-//! path is still used if it exists, because a node that starts with an empty directory may found another ring.
+//! path is still used if it exists, because a node that starts with an empty directory may bootstrap a second ring.
 
 use std::{
     env, fs, io,

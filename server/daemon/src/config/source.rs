@@ -29,7 +29,7 @@ pub struct Source {
 /// All errors in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// Each as "key: what to do", with its source in front.
+    /// The messages, each in the form "key: what to do" and prefixed with its source.
     pub errors: Vec<String>,
 }
 

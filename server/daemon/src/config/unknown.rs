@@ -3,7 +3,7 @@
 
 use super::{fields::FIELDS, nearest::nearest};
 
-/// Names of these settings in other servers.
+/// Aliases: the names that other servers use for these settings.
 const ALIASES: [(&str, &str); 16] = [
     ("port", "listen"),
     ("host", "listen"),

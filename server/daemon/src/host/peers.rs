@@ -30,18 +30,18 @@ use super::NodeHost;
 /// The timeout for connecting and handshaking with a node that the workers can't reach. Other nodes may just be slow.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long an answer may take: several flushes of a busy disk, and a megabyte over a slow network.
+/// The timeout of a call: enough for several flushes of a busy disk, and a megabyte over a slow network.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to accept a connection before it counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Above this combined size, staged changes and departures are sent only to nodes that have different ones. Smaller
-/// ones are not worth a second round trip.
+/// Size limit for sending the staged ring changes and the list of departed nodes unconditionally. Above it, they are
+/// sent only to nodes whose copies differ, which costs a second round trip.
 const INLINE_BYTES_MAX: usize = 4 << 10;
 
 impl NodeHost {
-    /// The connection to a node; a new one if the last has ended.
+    /// Returns the connection to a node, and reconnects if it has closed.
     async fn connection(&self, to: &Member) -> Result<Rc<PeerConnection>, Failure> {
         let known = self.connections.borrow().get(&to.id).map(Rc::clone);
         if let Some(connection) = known.or_else(|| (self.find_open)(to.id)) {

@@ -11,7 +11,7 @@ pub(crate) fn choose_own_address(config: &mut Config, member: Option<&Member>) {
     if !config.listen.ip().is_unspecified() || !config.join.address.is_empty() || is_listed {
         return;
     }
-    // An operator may have corrected it there.
+    // Prefer the address in the ring, which an operator may have corrected.
     if let Some(known) = member.and_then(|member| member.addresses.iter().find(|address| !is_unspecified(address))) {
         config.join.address.clone_from(known);
         return;

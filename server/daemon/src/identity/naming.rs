@@ -33,7 +33,7 @@ pub(crate) fn check_fit(config: &Config, layout: &Layout) -> Result<(), String> 
 }
 
 /// Adopts the node's name in the ring. A node that has lost its data takes the next free numeric suffix, and replaces
-/// its former self.
+/// its previous identity.
 pub(crate) fn resolve_name(config: &mut Config, layout: &Layout, me: NodeId) {
     if let Some(member) = layout.members.iter().find(|member| member.id == me) {
         if is_later_name(&member.name, &config.name) {
@@ -56,7 +56,7 @@ pub(crate) fn resolve_name(config: &mut Config, layout: &Layout, me: NodeId) {
     }
 }
 
-/// The commands that migrate data from an accidentally founded ring into the right one.
+/// Returns the commands that migrate data from an accidentally created ring into the intended one.
 pub(crate) fn import_instructions(data: &Path, ring_at: &str) -> String {
     let (data, ring_at) = (data.display(), if ring_at.is_empty() { "HOST:PORT" } else { ring_at });
     format!(
@@ -66,7 +66,7 @@ pub(crate) fn import_instructions(data: &Path, ring_at: &str) -> String {
     )
 }
 
-/// Whether this is the node's configured name, with or without a successor's suffix.
+/// Whether this is the node's configured name, with or without the numeric suffix of a replacement.
 pub(crate) fn is_called(config: &Config, name: &str) -> bool {
     name == config.name || is_later_name(name, &config.name)
 }

@@ -16,12 +16,13 @@ use server::config::Secret;
 
 const KEY_CONTEXT: &str = "quorate 2026-12 init key, version 1";
 
-/// A request that changes something names the random id of its receiver, so it can't be replayed to another directory.
+/// A request from `quorate init`. One that changes state includes its receiver's random node id, so it can't be
+/// replayed against another data directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
     Probe,
-    /// Keep this id across restarts, because the first layout will have it.
+    /// Persist this node id across restarts, because the first ring layout will contain it.
     Reserve {
         id: u128,
     },
@@ -49,7 +50,7 @@ pub(crate) struct Candidate {
     pub(crate) cluster: ClusterOptions,
 }
 
-/// The settings on which all founders must agree.
+/// The settings on which all initial members (founders) must agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterOptions {
     pub(crate) name: String,

@@ -12,7 +12,7 @@ use std::{
 /// Size of the buffer: a burst of some ten thousand lines, and little compared to the rest of a node's memory.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Bounds the delay at exit if the output is blocked.
+/// Maximum delay at exit if the output is blocked.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the thread wakes up while nothing is logged.
@@ -39,7 +39,7 @@ struct Shared {
 struct State {
     waiting: Vec<u8>,
     is_writing: bool,
-    /// Lines that were dropped, since the start.
+    /// Number of lines dropped since startup.
     dropped: u64,
 }
 

@@ -19,7 +19,7 @@ const LOG: &str = "server::log::repeats";
 /// The deduplication window: a few lines a minute are readable.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The most distinct lines to track. Further ones are not deduplicated.
+/// Maximum number of distinct lines to track. Further ones are not deduplicated.
 const TRACKED_MAX: usize = 1_024;
 
 /// The lines that were logged recently.

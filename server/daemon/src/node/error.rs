@@ -39,7 +39,7 @@ pub enum ServeError {
     Layout {
         /// The data directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the layout can't be read.
         detail: String,
     },
     /// The configuration contradicts the data directory.

@@ -1,5 +1,5 @@
-//! Bootstraps a joining node: fetches the newest layout from the seeds before the data directory is created. If no seed
-//! responds, the node waits, because founding a separate ring would accept writes that the existing ring never sees.
+//! Bootstraps a joining node: fetches the newest ring layout from the seeds before the data directory is created. If no
+//! seed responds, the node waits, because a separate new ring would accept writes that the existing ring never sees.
 
 use std::{
     sync::Arc,
@@ -57,7 +57,7 @@ const LAYOUT_BYTES_MAX: u64 = 64 << 20;
 enum JoinError {
     /// Another attempt may succeed.
     Transient(String),
-    /// The addresses belong to two rings, and the operator has to name nodes of one.
+    /// The seeds belong to two different rings; the operator must list the nodes of only one.
     Ambiguous(String),
     /// Every attempt would fail.
     Permanent(String),

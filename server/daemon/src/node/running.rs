@@ -49,7 +49,7 @@ pub fn run<B>(
     warnings.iter().for_each(|warning| tracing::warn!(target: "cli::serve", "{warning}"));
     while run_once(config.clone(), &runtime, &mut signals, &mut frontend)? == Ending::Rejoin {
         Store::discard(&config.data)?;
-        // These were meant for its first start.
+        // The join options applied only to the node's first start.
         config.join.found = false;
         config.join.replaces.clear();
     }

@@ -32,7 +32,7 @@ use crate::{
 /// A readiness probe within this window shows that the node is behind a load balancer.
 const PROBE_WINDOW: Duration = Duration::from_secs(60);
 
-/// How many fallback endpoints a client gets. One that responds is enough.
+/// Maximum number of failover endpoints that a client gets. It needs only one that responds.
 const OTHER_ENDPOINTS_MAX: usize = 3;
 
 #[derive(Clone)]
@@ -41,7 +41,7 @@ pub struct NodeView {
     address: SocketAddr,
     /// The uptime at the last readiness probe, plus one; 0 if there was none.
     probed_ms: Arc<AtomicU64>,
-    /// Readiness fails ahead of a shutdown, but the node still serves.
+    /// True while readiness probes fail ahead of a shutdown, although the node still serves.
     is_leaving: Arc<AtomicBool>,
     is_rejoining: Arc<AtomicBool>,
     /// The round-robin counter for assigning connections to workers.

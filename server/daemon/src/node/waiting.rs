@@ -44,13 +44,15 @@ use crate::{
     rpc::accepting::{ACCEPT_BACKOFF, handshake},
 };
 
-/// How long evidence of an existing ring keeps this node from founding one. Members reconnect more often than that.
+/// How long evidence of an existing ring keeps this node from creating a new one. Members reconnect more often than
+/// that.
 const RING_SIGN_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Most open connections. Each ends within seconds, because no `hello` succeeds.
+/// Maximum number of open connections. Each closes within seconds, because no `hello` handshake succeeds.
 const CONNECTIONS_MAX: usize = 256;
 
-/// What a founder keeps in its directory until its store is set up, so that a crash does not change its id.
+/// The id reservation that an initial member (founder) persists until its store is set up, so that a crash does not
+/// change its id.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Reservation {
     pub(super) id: u128,
@@ -61,7 +63,7 @@ pub(super) struct WaitingNode {
     config: Config,
     tls: Option<Arc<Tls>>,
     id: NodeId,
-    /// The first layout, once this node has been asked to found the ring.
+    /// The first layout, once this node has been asked to create the ring.
     founded: RefCell<Option<Layout>>,
     /// The last sign that a ring exists: when, and from which address.
     ring_sign: RefCell<Option<(Instant, String)>>,

@@ -43,11 +43,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before the next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// A call to a region may take this many times its timeout while other responses arrive: on a slow link, it waits
-/// behind megabytes of records.
+/// While other responses keep arriving, a call to a region may take this many times its timeout: on a slow link, it
+/// waits behind megabytes of records.
 const BUSY_LINK_FACTOR: u32 = 8;
 
-/// Enough for a gateway to ask all members of its ring twice.
+/// The timeout for finalizing an upgrade in another region: enough for its gateway to query all members twice.
 const FINALIZE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,7 +57,8 @@ pub(crate) struct RegionClient {
     slots: RefCell<BTreeMap<Callee, Rc<Slot>>>,
     /// The address of each region's last gateway. It is tried last.
     gateways: RefCell<BTreeMap<RegionId, String>>,
-    /// What this node reported on the open connections. Gateways check every call against it.
+    /// The versions that this node reported in the handshakes of the open connections. Gateways check every call
+    /// against them.
     versions: Cell<NodeVersions>,
 }
 
@@ -67,7 +68,7 @@ enum Callee {
     Region(RegionId),
 }
 
-/// Concurrent calls share one attempt to connect, and its error.
+/// A connection slot. Concurrent calls share one attempt to connect, and its error.
 #[derive(Default)]
 struct Slot {
     connection: OnceCell<Result<Connection, Failure>>,

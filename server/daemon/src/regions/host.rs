@@ -51,7 +51,8 @@ impl RegionHost {
         Self { node: Arc::clone(node), client: RegionClient::new(Arc::clone(&node.connector)) }
     }
 
-    /// Never returns if the worker has ended, because this thread ends with it.
+    /// Runs `work` on a worker thread and returns its result. Never returns if the worker has exited, because this
+    /// thread then exits too.
     async fn on_worker<T: Send + 'static>(
         &self,
         worker: usize,

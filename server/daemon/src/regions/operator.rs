@@ -28,14 +28,14 @@ pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<
     };
     let node = &replicator.host().node;
     node.membership.check_not_restoring()?;
-    // Until the users have arrived, every caller counts as an operator.
+    // A joining region may not have received the user table yet, and would treat every caller as an operator.
     if node.membership.regions.get().is_some_and(|known| known.list.phase(known.me) == Some(Phase::Joining)) {
         let message = "this region is still joining; nothing was changed. Send the command to an active region";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     upgrade::require(&NodeHost::new(node), Feature::Regions, false).await?;
     replicator.command(command).await.map_err(|failure| match failure.code {
-        // It concerns the other region's endpoints, not the caller's connection.
+        // This error is about the other region's endpoints, not the caller's connection.
         ErrorCode::WrongCluster => Failure { code: ErrorCode::InvalidRequest, ..failure },
         _ => failure,
     })?;
@@ -50,7 +50,7 @@ fn parse(endpoints: &[String]) -> Result<Vec<String>, Failure> {
 async fn status(replicator: &Shared) -> RegionsReport {
     let Some(asked) = replicator.host().membership() else { return RegionsReport::default() };
     let reports = replicator.survey(&asked.list.regions.iter().map(|region| region.id).collect::<Vec<_>>()).await;
-    // The survey may have brought a newer list.
+    // Querying the regions may have returned a newer list of regions.
     let known = replicator.host().membership().unwrap_or(asked);
     let Membership { me, list } = &*known;
     let progress = replicator.progress(list, &reports);

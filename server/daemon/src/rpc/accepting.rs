@@ -19,7 +19,7 @@ const LOG: &str = "server::rpc::accepting";
 /// for thousands of stalled connections.
 const PAUSE_BYTES: usize = 128 << 10;
 
-/// The same as the timeout for `hello`.
+/// The timeout of the TLS handshake; the same as for the `hello` call that follows.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backoff after a failed accept, which usually means that file descriptors have run out.
@@ -48,7 +48,7 @@ async fn accept(driver: Rc<Driver>, listener: TcpListener) {
                 driver.counters.connections_accepted.one();
                 match ConnectionSlot::take(&driver) {
                     Some(slot) => drop(tokio::task::spawn_local(run_connection(slot, stream, address))),
-                    // Closed at once: cheaper for both sides than a refusal that has to be encoded and read.
+                    // Close the connection at once, which is cheaper for both sides than sending an error.
                     None => driver.counters.connections_refused.one(),
                 }
             }

@@ -57,13 +57,13 @@ use crate::{buckets::BucketPages, host::NodeHost};
 pub(super) struct Admin {
     driver: Rc<Driver>,
     connection: ConnectionHandle,
-    /// `None` for another node.
+    /// The authenticated client; `None` if the caller is another node.
     caller: Option<Rc<Caller>>,
     /// Held during an inspection, an export or a diagnosis.
     turn: Mutex<()>,
-    /// Whether the audit log says that this connection exports records.
+    /// True once this connection's export of records has been written to the audit log.
     has_exported: Cell<bool>,
-    /// See [`Self::infer_drop`].
+    /// Buckets that a 0.2.0 client may be about to drop; see [`Self::infer_drop`].
     checked_buckets: backups::CheckedBuckets,
     page_merger: backups::PageMerger,
     buckets: BucketPages,

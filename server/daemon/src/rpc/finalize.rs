@@ -35,7 +35,7 @@ pub(super) async fn finalize(node: &Arc<NodeParts>) -> Result<ClusterVersion, Fa
     raised.await.map(|()| target).map_err(|cause| interrupted(&cause))
 }
 
-/// Runs one step in this ring for the region that coordinates.
+/// Runs one step of finalization in this ring, on behalf of the coordinating region.
 pub(super) async fn run_step(node: &Arc<NodeParts>, step: FinalizeStep, target: ClusterVersion) -> Result<(), Failure> {
     let host = NodeHost::new(node);
     match step {

@@ -54,9 +54,9 @@ pub(crate) enum Caller {
     Unidentified,
     /// An application.
     Client,
-    /// Another node; if it is not a member, it may want to join, or has left the ring.
+    /// Another node. If it is not a member, it may want to join, or may have left the ring.
     Peer(NodeId),
-    /// A node of another ring with the same name and secret. Each call says which region that is.
+    /// A node of another ring with the same cluster name and secret. Each call identifies its region.
     Region(RemoteNode),
 }
 

@@ -1,7 +1,7 @@
 //! Detects a split brain: a peer with the same cluster name and secret belongs to another ring. Neither ring applies
-//! the other's layouts. Usually this node lost its data directory and founded a new ring. If the caller expects this
-//! node's name at this address, this node stops before it accepts more writes that no other node has. Otherwise the
-//! address was reassigned to another cluster, which keeps running.
+//! the other's layouts. Usually this node lost its data directory and bootstrapped a new ring. If the caller expects
+//! this node's name at this address, this node stops before it accepts more writes that no other node has. Otherwise
+//! the address was reassigned to another cluster, which keeps running.
 
 use dynamo::operation::{ErrorCode, Failure};
 use schema::convert::PeerIntroduction;
@@ -44,7 +44,7 @@ fn is_other_ring(known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
             false => peer.layout_hash != layout.hash(),
         })
     };
-    // A node that is alone in its ring knows every change of it, so a later epoch is of another ring.
+    // The only member of a ring knows all of its layouts, so a later epoch must belong to another ring.
     let is_later = || is_alone(known) && peer.epoch > known.ring.epoch();
     peer.cluster != known.layout().cluster || is_other_history() || is_later()
 }

@@ -21,7 +21,8 @@ use server::{
 use store::HintStatus;
 
 pub(crate) struct PeerReport<'k> {
-    /// Includes every peer that this node has hints for, because scans and backups rely on them.
+    /// The peers that are listed individually. Includes every peer that this node has hints for, because scans and
+    /// backups rely on that information.
     pub(crate) listed: Vec<PeerView<'k>>,
     pub(crate) omitted: Vec<PeerView<'k>>,
 }
@@ -38,7 +39,7 @@ pub(crate) struct PeerView<'k> {
 }
 
 impl<'k> PeerReport<'k> {
-    /// Ignores the nodes that have left the ring, are unreachable, and have no hints here.
+    /// Builds the report. Omits former members that are unreachable and have no hints here.
     pub(crate) fn new(node: &NodeParts, known: &'k RingSnapshot, hints: &HintStatus) -> Self {
         let hints: BTreeMap<_, _> = hints.backlog.iter().copied().collect();
         let peers = known.others().map(|(index, member)| PeerView {

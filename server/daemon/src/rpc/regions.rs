@@ -25,11 +25,11 @@ use super::finalize;
 pub(super) struct Regions {
     pub(super) driver: Rc<Driver>,
     pub(super) share: Rc<ConnectionQuota>,
-    /// `None` for a node of this ring.
+    /// The calling node if it is in another region; `None` if it is in this ring.
     pub(super) remote: Option<RemoteNode>,
 }
 
-/// What a node of another ring reported in its handshake. It reconnects when its versions change.
+/// The handshake information of a node in another ring. That node reconnects when its versions change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteNode {
     pub(super) ring: u128,
@@ -64,7 +64,8 @@ impl Regions {
         Err(Failure::with_message(ErrorCode::Unsupported, message))
     }
 
-    /// A ring that is being added may have no list yet.
+    /// Rejects a caller whose ring is not in the list of regions. A ring that is being added may have no list yet, and
+    /// then accepts the call.
     fn check_listed(&self) -> Result<(), Failure> {
         match (self.remote, self.driver.node.membership.regions.get()) {
             (Some(remote), Some(known)) if known.list.regions.iter().all(|region| region.ring.id != remote.ring) => {

@@ -12,7 +12,7 @@ fn start() -> Cluster {
     Cluster::start_with(Options { nodes: 5, replicas: 3, settings: Vec::new() })
 }
 
-/// A client of a node that knows that these others are down.
+/// Connects to a node, and waits until it reports `down` peers as down.
 async fn client_without(cluster: &Cluster, node: usize, down: usize) -> Client {
     let client = cluster.client(node).await;
     until(async || client.status().await.peers.iter().filter(|peer| peer.state == "down").count() == down).await;

@@ -57,7 +57,7 @@ fn a_newcomer_waits_idly_for_older_layouts_and_stores_them_without_a_gap() {
         let response = request.send().promise.await.unwrap();
         assert_eq!(CommitResult::decode(response.get().unwrap().get_reply().unwrap()).unwrap().epoch, 4);
 
-        // As if it had been killed when it had the new layout, but not yet the older ones.
+        // Simulate a crash after the node stored the new layout, but before it fetched the older ones.
         cluster.end_node(0);
         let layout = open_store(&cluster.directory.path().join("n0")).layout().unwrap();
         open_store(&data).put_layout(4, &layout, 0).unwrap();

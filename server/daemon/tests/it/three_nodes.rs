@@ -51,7 +51,8 @@ fn a_batch_of_reads_travels_to_each_peer_in_one_call() {
     let cluster = Cluster::start(3);
     local(async {
         let clients = clients(&cluster).await;
-        // Absent keys at `all` need no hedge or repair. Writes leave in as many calls as scheduling splits them into.
+        // Reads of absent keys at level `all` cause no hedged request or read repair, so their number of calls is
+        // predictable. That of writes depends on scheduling.
         let gets: Vec<Operation> = (0..300).map(|key| at(Level::All, get(&format!("k{key}")))).collect();
         clients[0].execute(&gets).await;
         assert_eq!(clients[0].counter("peer_operations_out").await, 600);

@@ -30,7 +30,7 @@ const NEWEST: NodeVersions =
 enum Release {
     First,
     Previous,
-    /// Either of them, before it has a data directory.
+    /// A joining node of the first or the previous release, which has no data directory yet.
     OldJoining,
     Reporting(NodeVersions),
 }

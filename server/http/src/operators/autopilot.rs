@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::{Answer, Caller, Node, ask, fields::duration, query, read};
 use crate::problem::Problem;
 
-/// A field that is omitted keeps its value.
+/// A change to the autopilot's policy. An omitted field keeps its value.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Policy {

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::problem::Problem;
 
-/// The limits of a bucket or a user. One that is omitted is removed.
+/// The limits of a bucket or a user. An omitted limit is removed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct LimitFields {

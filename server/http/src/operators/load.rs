@@ -18,7 +18,8 @@ const MEASUREMENT_DEFAULT: Duration = Duration::from_secs(2);
 const KEYS_DEFAULT: usize = 20;
 const SLOW_REQUESTS_DEFAULT: usize = 20;
 
-/// The response must arrive within the timeout of queries, and that of common proxies.
+/// Maximum duration of a hot key measurement. The response must arrive within the query timeout, and within the
+/// timeouts of common proxies.
 const MEASUREMENT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Deserialize)]
@@ -53,7 +54,7 @@ pub(crate) async fn disk(State(gateway): Node, origin: Caller, uri: Uri, headers
     .await
 }
 
-/// A POST, because it restarts the count on every node.
+/// Measures the hottest keys. This is a POST, because it resets the counters on every node.
 pub(crate) async fn hot_keys(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
     let (head, Measurement { duration, limit }) = read(&gateway, &origin, request).await?;
     let duration = fields::duration("duration", duration.as_deref())?.unwrap_or(MEASUREMENT_DEFAULT);
@@ -61,7 +62,7 @@ pub(crate) async fn hot_keys(State(gateway): Node, origin: Caller, request: Requ
         return Err(fields::invalid("duration", format!("must be at most {MEASUREMENT_MAX:?}")));
     }
     query(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
-        // Refuses other callers than operators now, not after the measurement.
+        // Reject non-operators now rather than after the measurement.
         connection.ask_in_turn(async |node| node.hot_keys(false).await).await?;
         connection.refresh_overview().await;
         let report = hot_keys::busiest(&connection, duration, limit.map_or(KEYS_DEFAULT, NonZeroUsize::get)).await?;

@@ -46,21 +46,21 @@ pub(in crate::membership) fn founded(partition_bits: u8) -> Layout {
     }
 }
 
-/// The next layout, in which nothing but a bucket is new.
+/// Returns the next layout, whose only change is a bucket.
 pub(in crate::membership) fn with_bucket(before: &Layout, name: &str, properties: BucketProperties) -> Layout {
     let mut buckets = before.buckets.clone();
     buckets.insert(name.to_owned(), properties);
     Layout { epoch: before.epoch + 1, parent_hash: before.hash(), buckets, ..before.clone() }
 }
 
-/// A layout, and the next.
+/// Returns two consecutive layouts.
 fn pair() -> (Layout, Layout) {
     let old = founded(8);
     let new = with_bucket(&old, "carts", BucketProperties::default());
     (old, new)
 }
 
-/// The result of fetching the layout after `old` from a node that has both and changes its answers with `lie`.
+/// Fetches the layout after `old` from a peer that has both layouts, and whose replies are altered by `lie`.
 fn next(old: &Layout, new: &Layout, lie: impl Fn(u64, &mut LayoutPiece)) -> (Result<Layout, Failure>, FetchCounters) {
     let (cache, fetches) = (EncodedLayoutCache::default(), FetchCounters::default());
     let mut ring = Ring::new(old.clone().into());

@@ -35,7 +35,7 @@ impl Driver {
                 Results::Now(replies) => Ok(replies),
                 Results::Later(replies) => replies.await,
             };
-            // The caller may be gone.
+            // The caller may have disconnected.
             let _ = replies.map(|replies| answer.send(replies));
         });
         Results::Later(answered)

@@ -12,7 +12,8 @@ use tokio::{task::spawn_local, time::timeout_at};
 use super::{CallOptions, Driver, PendingCallId};
 
 impl Driver {
-    /// Whether a call can start now. Its own writes may be the first sign that this machine was paused.
+    /// Returns true if the node trusts its clock, so that a call can start now. First compares the clock with the
+    /// timestamps in the call's writes, which may be the first sign that this machine was paused.
     pub(super) fn knows_time(&self, operations: &[Result<Command, Failure>], budget_ms: u64) -> bool {
         let clock = &self.node.membership.clock;
         let sent_ms = operations.iter().flatten().map(|command| cluster_time::sent_ms(command, budget_ms)).max();
@@ -20,7 +21,7 @@ impl Driver {
         clock.is_settled()
     }
 
-    /// Starts a call once the time is settled, or refuses it at its deadline.
+    /// Starts a call once the clock comparison has finished, or rejects it at its deadline.
     pub(super) fn start_when_settled(
         self: &Rc<Self>,
         call: PendingCallId,

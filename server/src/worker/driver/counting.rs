@@ -28,19 +28,19 @@ use crate::{
 pub struct RangeRead<'r> {
     pub(crate) request: Request<'r>,
     pub(super) arrived: Instant,
-    /// How long it may wait for changes without being slow.
+    /// How long a long poll may wait for changes without counting as slow.
     pub(super) patience: Duration,
-    /// How long it has waited for a ranking to be built.
+    /// How long the read has waited for the index of a ranking (sorted set) to be built.
     pub(crate) index_wait: Cell<Duration>,
 }
 
-/// Counts a range read when it is dropped. Callers give up on the slowest reads, which then never return.
+/// A guard that records a range read when it is dropped. This also covers the slowest reads, which callers cancel.
 struct RunningRead<'r> {
     driver: &'r Driver,
     read: &'r RangeRead<'r>,
     caller: Option<&'r Caller>,
     started: Instant,
-    /// `None` if it was refused.
+    /// How the read ended; `None` if it was refused.
     ending: Option<Ending>,
     items: usize,
 }
@@ -51,14 +51,14 @@ impl<'r> RangeRead<'r> {
         Self { request, arrived, patience: Duration::ZERO, index_wait: Cell::default() }
     }
 
-    /// For a long poll.
+    /// Marks the read as a long poll that may wait for up to `wait_ms`.
     pub(crate) fn waiting_up_to(self, wait_ms: u32) -> Self {
         Self { patience: Duration::from_millis(wait_ms.into()), ..self }
     }
 }
 
 impl Driver {
-    /// Runs and counts a range read that the caller may make. `items` gives the size of its result.
+    /// Authorizes, runs and records a range read. `items` returns the size of its result.
     pub async fn read_range<T>(
         &self,
         read: &RangeRead<'_>,
@@ -156,7 +156,7 @@ impl Drop for RunningRead<'_> {
     }
 }
 
-/// Whether a range read was turned away rather than failed. During a rebalance, owners routinely refer to others.
+/// Whether a range read was rejected rather than failed. During a rebalance, owners routinely redirect to others.
 fn is_refusal(failure: &Failure) -> bool {
     !failure.owners.is_empty()
         || !matches!(failure.code, ErrorCode::Unavailable | ErrorCode::Corrupt | ErrorCode::Internal)

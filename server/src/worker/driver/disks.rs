@@ -6,7 +6,7 @@ use dynamo::{coordinator::Input, layout::NodeIndex};
 use super::{Driver, State};
 
 impl Driver {
-    /// Reports how long a write waits for this node's disk to the coordinator, if that has changed.
+    /// Reports this node's disk write latency to the coordinator, if it has changed.
     pub(super) fn report_disk_wait(&self, state: &mut State) {
         let wait_ms = self.node.store.disk_wait_ms();
         let me = self.ring_snapshot().me;
@@ -15,7 +15,7 @@ impl Driver {
         }
     }
 
-    /// Reports how long a write waits for the disk of a node.
+    /// Reports a node's disk write latency to the coordinator.
     pub(super) fn pass_disk_wait(&self, state: &mut State, node: NodeIndex, wait_ms: u32) {
         let mut none = Vec::new();
         state.coordinator.step(self.now(), Input::Disk { node, wait_ms }, &mut none);

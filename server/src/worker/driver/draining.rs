@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::Driver;
 
-/// Operations usually end within a few milliseconds.
+/// How often to check for completion. Operations usually finish within a few milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Driver {

@@ -13,7 +13,7 @@ use super::Driver;
 impl Driver {
     /// Passes an operation on if the cluster has the feature that it needs.
     pub(super) fn enabled(&self, operation: Command) -> Result<Command, Failure> {
-        // The version never falls, so the lock that all workers share is not taken again.
+        // The version never decreases, so a cached copy avoids taking the lock that all workers share.
         if let Some(feature) = needed_feature(&operation).filter(|feature| feature.since() > self.version.get()) {
             self.node.membership.check_enabled(feature)?;
             self.version.set(feature.since());

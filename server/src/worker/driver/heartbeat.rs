@@ -18,12 +18,13 @@ use tokio::{
 use super::Driver;
 use crate::peer::LinkOwner;
 
-/// The minimum interval between warnings that a key has too many *pins* (entries that remember retried writes). The key
-/// stays in that state until an audit, and the metric keeps counting.
+/// The minimum interval between warnings that a key has too many *pins* (deduplication entries for retried writes). The
+/// key stays in that state until the next audit (the cluster-wide check before tombstones are purged). The metric still
+/// counts every occurrence.
 const WARNING_INTERVAL_MS: u64 = 10_000;
 
 impl Driver {
-    /// Runs forever.
+    /// Runs the heartbeat loop. Never returns.
     pub(crate) async fn send_heartbeats(self: Rc<Self>) {
         let (mut syncing, mut next_warning) = (None, Tick(0));
         loop {
@@ -65,7 +66,7 @@ impl Driver {
         self.state.borrow_mut().coordinator.has_delayed(self.now(), age.as_millis() as u64)
     }
 
-    /// A peer has reported a write that did not reach this node.
+    /// Records a peer's report of a write that did not reach this node.
     pub(crate) fn note_missed(&self, peer: NodeIndex) {
         for worker in 0..self.node.counters.len() {
             self.on_worker(worker, move |driver| driver.state.borrow_mut().coordinator.note_missed(driver.now(), peer));

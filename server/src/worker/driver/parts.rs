@@ -23,21 +23,22 @@ use crate::{
     worker::record_memory::{RecordMemory, uses_record},
 };
 
-/// Most writes of a call that start together. Starting all those of the largest call would delay all other clients by
-/// milliseconds.
+/// Maximum number of a call's writes that start together. Starting all writes of the largest call would delay other
+/// clients by milliseconds.
 const WRITES_AT_ONCE: usize = 64;
 
 /// The fraction of its timeout that a call may spend paused; the rest is for the writes themselves. Clients extend
 /// their timeouts when replies report pauses.
 const PAUSES_SHARE: f64 = 0.4;
 
-/// The longest that a call pauses, whatever its timeout.
+/// Maximum time that a call spends paused, whatever its timeout.
 const PAUSES_MAX: Duration = Duration::from_secs(1);
 
-/// The share of its time that a call may wait for memory. The results of its earlier parts must reach the client in time.
+/// The fraction of its timeout that a call may wait for memory. The results of its earlier parts must reach the client
+/// in time.
 const MEMORY_WAIT_SHARE: f64 = 0.7;
 
-/// A write counts as one more for every this many bytes of its value, which cost at least as much as a short write.
+/// Every this many bytes of a value count as one additional write, because they cost at least as much as a small write.
 const WRITE_BYTES: usize = 16 << 10;
 
 type Decoded = Result<Command, Failure>;
@@ -64,7 +65,7 @@ impl Driver {
         });
     }
 
-    /// Returns how long the call has paused.
+    /// Waits until a call of background writes may run, and returns how long it has paused.
     async fn wait_for_round(&self, call: PendingCallId, operations: &[Decoded], terms: CallOptions) -> Duration {
         let (pacing, began) = (&self.node.pacing, Instant::now());
         let budget = Duration::from_millis(terms.deadline.since(self.now()));

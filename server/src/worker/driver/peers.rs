@@ -28,19 +28,19 @@ impl Driver {
         Box::new(move |node| driver.links(|links| links.connection(node)))
     }
 
-    /// Receives what other workers relay, forever.
+    /// Processes the messages that other workers relay to this one. Never returns.
     pub(crate) async fn serve_relay(self: Rc<Self>) {
         loop {
             self.node.connector.mailboxes[self.number].arrived.notified().await;
             self.receive_relayed();
-            // Steady mail must not starve this worker's sockets.
+            // Yield, so that a steady stream of messages does not starve this worker's sockets.
             tokio::task::yield_now().await;
         }
     }
 
     pub(super) fn receive_relayed(self: &Rc<Self>) {
         let mail = self.node.connector.mailboxes[self.number].take();
-        // After taking the mail, so that this worker's ring is at least as new as the senders'.
+        // Refresh the ring after taking the messages, so that it is at least as new as their senders'.
         self.catch_up();
         self.advance(|now, state, effects| {
             let mut last_answered = None;

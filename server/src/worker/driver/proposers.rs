@@ -26,14 +26,14 @@ impl Driver {
         self.node.membership.own_versions().cluster >= Feature::Stamps.since()
     }
 
-    /// The worker that has to execute an operation, if it is another one.
+    /// Returns the worker that must execute an operation, or `None` if this one can.
     pub(super) fn other_proposer(&self, operation: &Operation, layout: &Layout) -> Option<usize> {
         let (workers, key) = (self.node.counters.len(), &operation.address.store_key.0);
         let worker = usize::from(u16::from_le_bytes([key[30], key[31]])) % workers;
         (worker != self.number && is_strong_write(operation, layout)).then_some(worker)
     }
 
-    /// Has other workers execute writes, and passes their replies on.
+    /// Sends writes to their proposer workers, and delivers the replies.
     pub(super) fn send_to_proposers(self: &Rc<Self>, writes: ForOthers, terms: CallOptions) {
         for (worker, (tickets, operations)) in writes {
             let driver = Rc::clone(self);
@@ -41,7 +41,7 @@ impl Driver {
                 let (answer, answered) = oneshot::channel();
                 let propose = move |other: &Rc<Self>| drop(answer.send(other.propose_for_other(operations, terms)));
                 driver.node.worker_tasks.give(worker, propose).await;
-                // Without replies the node has stopped.
+                // Missing replies mean that the node has stopped.
                 let replies = match answered.await {
                     Ok(Results::Now(replies)) => replies,
                     Ok(Results::Later(replies)) => replies.await.unwrap_or_default(),
@@ -63,8 +63,8 @@ impl Driver {
         self.state.borrow_mut().clients.results(call)
     }
 
-    /// Refuses the writes that a client has stamped because its newer layout shows their bucket as strong. This node missed that change,
-    /// and would apply them under the previous rule.
+    /// Rejects writes that a client sent as strong writes, according to a ring layout that this node does not have yet.
+    /// This node would apply them under the bucket's previous conflict rule.
     pub(crate) fn refuse_unknown_strong(&self, operations: &mut [Result<Command, Failure>], client_epoch: u64) {
         let known = self.ring_snapshot();
         if client_epoch <= known.ring.epoch() {

@@ -24,7 +24,7 @@ use crate::{
 type Reads = Vec<(CallId, ReplicaRequest)>;
 
 impl Driver {
-    /// Executes the reads of this round, all warm records from one snapshot.
+    /// Executes the queued reads. All records that are in memory are read from one snapshot.
     pub(super) fn read(self: &Rc<Self>, now: Tick, state: &mut State, following: &mut Vec<Effect>) {
         let State { coordinator, reads: (_, operations), hint_reads, results, .. } = state;
         for (call, ReplicaRequest { view, store_key, .. }) in hint_reads.drain(..) {
@@ -67,8 +67,8 @@ impl Driver {
         }
     }
 
-    /// Executes reads whose views are newer than those of this node's partitions, after the partitions have adopted
-    /// them.
+    /// Executes reads that assume a newer set of owners (view) than this node's, after their partitions have adopted
+    /// it.
     async fn read_after_catch_up(self: Rc<Self>, behind: Reads) {
         for (_, operation) in &behind {
             if let Err(Refusal::Behind(_)) = self.node.store.check(&operation.view, &operation.store_key)

@@ -13,12 +13,13 @@ use tokio::task::spawn_local;
 use super::{Driver, State, Ticket, refusal};
 use crate::worker::region_handle::Message;
 
-/// Requests with the same deadline travel together.
+/// Requests grouped by deadline. Each group is sent as one batch.
 type Batches<T> = BTreeMap<Tick, Vec<(Ticket, T)>>;
 
 impl Driver {
-    /// Runs after the events of a step have happened and before the coordinator receives them, so a local commit is
-    /// never attributed to an earlier term (phase of the list of regions) than the one in which it finished.
+    /// Updates the coordinator with this region's current role. Runs after a step's events have happened and before the
+    /// coordinator receives them, so a local commit is never attributed to an earlier term (phase in the history of
+    /// region changes) than the one in which it finished.
     pub(super) fn follow_regions(&self, state: &mut State) {
         let regions = &self.node.membership.regions;
         state.coordinator.note_region_term(regions.reported_term());

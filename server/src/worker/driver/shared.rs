@@ -41,7 +41,7 @@ impl Driver {
                 let replies = driver.hand_over(helper, operations, terms, began, identity).await;
                 driver.sharing.ended();
                 drop(admitted);
-                // The caller may be gone.
+                // The caller may have disconnected.
                 let _ = replies.map(|replies| answer.send(replies));
             });
             return Results::Later(answered);
@@ -51,7 +51,7 @@ impl Driver {
         results
     }
 
-    /// `None` if the node has stopped.
+    /// Executes reads on another worker. Returns `None` if the node has stopped.
     async fn hand_over(
         &self,
         helper: usize,

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// Most log lines per worker and second. When everything is slow, a few operations are enough to show why.
+/// Maximum number of log lines per worker per second. When everything is slow, a few operations are enough to show why.
 const LINES_PER_SECOND: u32 = 5;
 
 /// Local reads that take longer than this are recorded, because they can make an operation slow.
@@ -39,9 +39,9 @@ pub(super) const NOTED_FROM: Duration = Duration::from_millis(1);
 /// An owner's reply that arrived after at least half of the slow-request threshold.
 #[derive(Debug)]
 pub(super) struct LateAnswer {
-    /// The number of the operation in its call.
+    /// The index of the operation in its call.
     pub(super) operation: usize,
-    /// `None` for this node.
+    /// The owner that replied; `None` for this node.
     pub(super) node: Option<NodeIndex>,
     pub(super) after: Duration,
 }
@@ -59,7 +59,7 @@ impl SlowLog {
         Self { since: Cell::new(Instant::now()), lines: Cell::new(0), left_out: Cell::new(0) }
     }
 
-    /// Whether there may be another line; returns how many operations had none since the last one.
+    /// If the rate limit allows another line, returns the number of operations that were suppressed since the last one.
     fn take(&self, now: Instant) -> Option<u64> {
         if now.saturating_duration_since(self.since.get()) >= Duration::from_secs(1) {
             self.since.set(now);

@@ -54,7 +54,7 @@ impl Driver {
         Some(self.traced(state, call)?.0.context())
     }
 
-    /// A write to this node's disk begins. Those of one call are one part of its trace.
+    /// Records the start of a local disk write. All writes of one call share a span.
     pub(super) fn trace_write(&self, state: &mut State, call: CallId) {
         if let Some((span, writes)) = self.traced(state, call) {
             writes.under_way += 1;
@@ -64,7 +64,8 @@ impl Driver {
         }
     }
 
-    /// A write to this node's disk has ended. If its operation was answered before, its part ends with the client's call.
+    /// Records the end of a local disk write. If its operation was already answered, the span ends with the client's
+    /// call.
     pub(super) fn end_traced_write(&self, state: &mut State, call: CallId) {
         if let Some((_, writes)) = self.traced(state, call) {
             writes.under_way = writes.under_way.saturating_sub(1);

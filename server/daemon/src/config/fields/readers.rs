@@ -58,7 +58,7 @@ pub(super) fn address(value: &Value) -> Result<SocketAddr, String> {
     bare_address(text)?.parse().map_err(|_| wrong())
 }
 
-/// An empty string is `None`.
+/// An optional socket address; an empty string means `None`.
 pub(super) fn optional_address(value: &Value) -> Result<Option<SocketAddr>, String> {
     if value.as_str().is_some_and(|text| text.trim().is_empty()) { Ok(None) } else { address(value).map(Some) }
 }

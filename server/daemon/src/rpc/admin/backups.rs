@@ -45,13 +45,13 @@ pub(super) use self::unguarded::PageMerger;
 use super::Admin;
 use crate::{background::tables::compare_users, host::NodeHost};
 
-/// The most members to which the user table is sent concurrently.
+/// Maximum number of members to which the user table is sent concurrently.
 const CALLS_MAX: usize = 32;
 
 /// How long dropping a bucket waits for the other members to record it. Slower ones learn of it in the background.
 const SPREAD_WAIT: Duration = Duration::from_millis(500);
 
-/// The longest change log retention for backups: enough for weekly ones. After a longer interval, an incremental backup
+/// Maximum change log retention for backups: enough for weekly ones. After a longer interval, an incremental backup
 /// scans all keys.
 pub(super) const RETENTION_MS_MAX: u64 = 8 * 86_400_000;
 

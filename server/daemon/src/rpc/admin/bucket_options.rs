@@ -18,7 +18,8 @@ use server::membership::unblocked;
 use super::{Admin, backups::RETENTION_MS_MAX};
 use crate::host::NodeHost;
 
-/// A table with options for this many buckets gets no new entry merely as a precaution, because entries are permanent.
+/// Limit on precautionary entries, which disable eviction in case a change that enables it is still propagating.
+/// Entries are permanent, so none is added for that purpose once this many buckets have options.
 const PRECAUTIONS_MAX: usize = OWNED_BUCKETS_MAX / 2;
 
 impl Admin {

@@ -53,7 +53,7 @@ impl Admin {
         for some in many.keys.chunks(KEYS_PER_TURN) {
             let views: Vec<View> = some.iter().map(|reap| self.view(&reap.address)).collect();
             for view in &views {
-                // Keys come in the order of their partitions, mostly.
+                // Keys mostly arrive in partition order.
                 if let Entry::Vacant(unknown) = running.entry(view.prefix) {
                     unknown.insert(self.running(*view).await?);
                 }

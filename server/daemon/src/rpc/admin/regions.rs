@@ -14,7 +14,7 @@ impl Admin {
         self.driver.node.regions.ask(|answer| Message::Operator(action, answer)).await
     }
 
-    /// `act` describes the change.
+    /// Changes a bucket's properties in all regions. `act` describes the change for the audit log and the reply.
     pub(super) async fn set_bucket_in_regions(&self, change: SetBucket, act: String) -> Result<CommitResult, Failure> {
         let node = &self.driver.node;
         let changed = node.regions.ask(|answer| Message::SetBucket(change, answer)).await;

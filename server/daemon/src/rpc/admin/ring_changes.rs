@@ -33,7 +33,8 @@ pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result
         );
         return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     }
-    // Not only at the commit: a member that does not know the conflict rule could not read the staged changes.
+    // Check when staging, not only at the commit: a member whose release lacks strong buckets could not decode the
+    // staged changes.
     let is_strong = |change: &Change| matches!(change, Change::Bucket { properties, .. } if properties.conflict_rule == ConflictRule::Strong);
     if changes.iter().any(is_strong) {
         upgrade::require(&NodeHost::new(node), Feature::StrongBuckets, layout.has_strong_bucket()).await?;

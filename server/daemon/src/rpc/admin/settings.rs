@@ -15,7 +15,7 @@ use server::membership::unblocked;
 use super::Admin;
 use crate::host::NodeHost;
 
-/// How long to wait for a change to be enforced: enough unless a node hangs, which must not make the command time out.
+/// How long to wait for a change to take effect. It is bounded so that a hung node does not make the command time out.
 const ENFORCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
@@ -26,14 +26,16 @@ impl Admin {
             node.membership.regions.role().check_open()?;
             let (feature, value) = match change.name {
                 SETTING_FALLBACKS => (Feature::Custodians, change.encode()),
-                // It needs only the settings table, which came with reaping. Earlier releases pass the entry on.
+                // The rate limit needs only the settings table, which was introduced with tombstone purging (reaping).
+                // Releases that do not know the entry still propagate it.
                 SETTING_MAX_RATE => (Feature::Reaping, settings::show_rate(change.value)),
                 _ => (Feature::Reaping, settings::show(change.value)),
             };
             upgrade::require(&NodeHost::new(node), feature, false).await?;
             let act = format!("set {} to {value}", change.name);
             let membership = Arc::clone(&node.membership);
-            // A change of custodians makes absent nodes block all reaping, so repeating one must do nothing.
+            // Changing the number of fallbacks changes which nodes may hold a partition's data, so unreachable nodes
+            // then block all tombstone purging. Setting the same value again must therefore be a no-op.
             let is_repeated = || {
                 let current = settings::fallbacks(&node.membership.state().settings.get());
                 current.and_then(|it| it.count).is_some_and(|count| change.value == Some(count.into()))
@@ -47,7 +49,7 @@ impl Admin {
             }
             self.audit(Some(act));
             unconfirmed = self.spread_settings().await;
-            // If this fails, the acceptors complete the change. The report shows it as pending.
+            // If this fails, the Paxos acceptors complete the change. The report shows it as pending.
             let host = NodeHost::new(node);
             let _ = host.timeout(ENFORCE_TIMEOUT, custodians::enforce(&host)).await;
         }
@@ -63,7 +65,7 @@ impl Admin {
         })
     }
 
-    /// Returns the names of the members that did not confirm.
+    /// Pushes the settings to all members, and returns the names of those that did not confirm.
     pub(super) async fn spread_settings(&self) -> Vec<String> {
         upgrade::spread_settings(&NodeHost::new(&self.driver.node)).await
     }

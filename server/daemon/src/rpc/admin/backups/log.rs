@@ -23,16 +23,16 @@ use server::membership::unblocked;
 use super::{Admin, CALLS_MAX};
 use crate::{background::tables::compare_users, host::NodeHost};
 
-/// A page of records ends once it has this size, like that of a scan.
+/// Size limit for a page of records; the same as for a scan.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// The most polls while waiting for a newly enabled log to start, which happens at each shard's next commit. Without
-/// this wait, the next backup would need a full scan.
+/// Maximum number of polls while waiting for a newly enabled log to start, which happens at each shard's next commit.
+/// Without this wait, the next backup would need a full scan.
 const START_POLLS_MAX: usize = 100;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Admin {
-    /// Never shortens the retention.
+    /// Enables the change log of all buckets with this retention. Never shortens the retention.
     pub(super) async fn keep_log(&self, retention_ms: u64, is_explicit: bool) -> Result<BackupReport, Failure> {
         let node = &self.driver.node;
         let (table, peers) = (Arc::clone(&node.access.snapshot().table), NodeHost::new(node));
@@ -47,7 +47,7 @@ impl Admin {
             (Arc::clone(&node.access), StorageChange { feed_ms: Some(retention_ms), ..StorageChange::default() });
         unblocked(move || access.set_storage(ALL_BUCKETS, change)).await?;
         self.audit(Some(format!("log the changes of all buckets for {retention_ms} ms")));
-        // A node that misses this gets the table later.
+        // A node that misses this update gets it later through anti-entropy.
         let layout = node.membership.layout();
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
         stream::iter(others).map(|member| compare_users(&peers, member)).buffer_unordered(CALLS_MAX).count().await;

@@ -28,10 +28,10 @@ const PAGE_WAIT: Duration = Duration::from_secs(2);
 /// The timeout for one owner, short enough to leave time to ask another.
 const OWNER_WAIT: Duration = Duration::from_secs(1);
 
-/// Ascending records, and the key up to which they are complete.
+/// Records in ascending key order, and the last key that the page covers.
 type Page = (Vec<(StoreKey, Bytes)>, StoreKey);
 
-/// Keeps its connections to other owners between the pages of a backup.
+/// Merges pages with other owners' records, and keeps its connections open between the pages of a backup.
 pub(in crate::rpc::admin) struct PageMerger {
     host: NodeHost,
     /// The owners whose last request failed. They are asked last.
@@ -43,7 +43,8 @@ impl PageMerger {
         Self { host: NodeHost::new(node), suspects: RefCell::default() }
     }
 
-    /// May shorten the page. Fails without a majority; the command then asks another owner, or retries.
+    /// Merges a page with the records of a majority, which may shorten the page. Fails without a majority; the backup
+    /// command then asks another owner, or retries.
     pub(super) async fn merge(
         &self,
         &ExportRequest { epoch, after, .. }: &ExportRequest,
