@@ -24,35 +24,35 @@ use crate::{
     manifest::Span,
 };
 
-/// The most changed keys held in memory (about 100 MB). With more, the backup scans all records instead.
+/// Maximum number of changed keys held in memory (about 100 MB). With more, the backup scans all records instead.
 const KEYS_MAX: u64 = 2_000_000;
 
-/// The most pages read from one node's log. This ends a read that can't keep up with the writes.
+/// Maximum number of pages read from one node's log. It ends a read that can't keep up with the writes.
 const PAGES_MAX: usize = 4096;
 
 /// The positions at which a backup stopped reading the logs. Nodes are identified by their indexes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Positions {
-    /// The last epoch that changed a partition's owners. A key may be deleted and reaped before its new owners see it.
+    /// The last epoch that changed a partition's owners. A key may be deleted and purged before its new owners see it.
     owners_since: u64,
     cursors: BTreeMap<u16, Vec<u64>>,
     pub(crate) witnesses: BTreeSet<u16>,
 }
 
 pub(crate) struct Changes {
-    /// Ascending; `None` if the logs may lack some.
+    /// The changed keys in ascending order; `None` if the logs may be incomplete.
     pub(crate) keys: Option<Vec<StoreKey>>,
-    /// For the next backup, with the earlier witnesses whose logs were read without a gap.
+    /// The log positions for the next backup. They retain the earlier witnesses whose logs were read without a gap.
     pub(crate) positions: Positions,
     /// The nodes that have a log.
     pub(crate) logging: BTreeSet<u16>,
     pub(crate) unreachable: Vec<NodeIndex>,
-    /// The records in the cluster. It is exact if all nodes respond and their replicas agree.
+    /// Number of records in the cluster. It is exact if all nodes respond and their replicas agree.
     pub(crate) records: u64,
 }
 
 impl Changes {
-    /// Reads the logs to their ends, or skips there once more than `keys_max` keys have changed.
+    /// Reads the logs to their ends, or skips to the ends once more than `keys_max` keys have changed.
     pub(crate) async fn read(cluster: &impl Cluster, since: &Positions, keys_max: u64) -> Self {
         let next = |it: &Placement| (it.last < Span::ALL.last).then(|| cluster.placement(&it.last.successor()));
         let partitions: Vec<_> = std::iter::successors(Some(cluster.placement(&Span::ALL.after)), next).collect();

@@ -29,7 +29,7 @@ pub(crate) struct Placement {
     pub(crate) owners: Vec<NodeIndex>,
     /// The owners that were force-removed, and so no longer get writes.
     pub(crate) force_removed: Vec<NodeIndex>,
-    /// The epoch since which it has had these owners.
+    /// The epoch since which the partition has had these owners.
     pub(crate) since: u64,
     pub(crate) last: StoreKey,
 }
@@ -40,9 +40,9 @@ pub(crate) trait Cluster {
     async fn export(&self, node: NodeIndex, request: ExportRequest) -> Result<ExportPage>;
     async fn changes(&self, node: NodeIndex, cursor: Vec<u64>) -> Result<LogPage>;
     async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()>;
-    /// A read at `quorum`, or a strong one.
+    /// Reads a key at `quorum`, or with a strongly consistent read.
     async fn read(&self, address: &Address) -> Result<Vec<Sibling>>;
-    /// Replaces a key's values by new writes of these, each with its expiry.
+    /// Overwrites a key with `values`, each of which is written as a new version with its expiry time.
     async fn replace(&self, address: &Address, values: &[(Bytes, u64)]) -> Result<()>;
 }
 

@@ -27,8 +27,8 @@ use crate::{
 const HINTS_WAIT_MAX: Duration = Duration::from_secs(30);
 const HINTS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An increment this soon after the previous backup indicates a schedule for which keeping a change log costs less than
-/// scanning all records each time.
+/// Incremental backups that are at most this far apart count as frequent. For such a schedule, keeping a change log
+/// costs less than scanning all records each time.
 const FREQUENT: Duration = Duration::from_secs(15 * 60);
 
 /// The log's retention exceeds the backup interval by this much, to allow for backups that are slow or fail.
@@ -37,9 +37,10 @@ const LOG_MARGIN: Duration = Duration::from_secs(6 * 3600);
 pub struct CreateOptions {
     /// The interval at which the caller repeats the backup.
     pub every: Option<Duration>,
-    /// Whether the schedule has already set the change log. An operator's later setting then stands.
+    /// True if an earlier run of the schedule has already configured the change log, so that an operator's later
+    /// setting is not overridden.
     pub is_repeated: bool,
-    /// Share no segment with earlier backups.
+    /// True for a full backup, which shares no segment files with earlier backups.
     pub is_full: bool,
     /// How long to retry while a partition has no majority.
     pub wait: Duration,
@@ -50,7 +51,7 @@ pub struct Created {
     #[serde(flatten)]
     pub summary: BackupSummary,
     pub resumed: bool,
-    /// The hints that were not delivered when it began.
+    /// Number of hints that were still undelivered when the backup began.
     pub hints: u64,
 }
 

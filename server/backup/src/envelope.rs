@@ -21,21 +21,23 @@ use crate::{Result, damaged, random};
 
 const MAGIC: &[u8] = b"QBAK";
 const FORMAT: u8 = 1;
-/// The format of a manifest with layers, which earlier releases must refuse rather than ignore.
+/// Format number of a manifest that lists layers (incremental backups from the change log). Earlier releases must
+/// refuse such a manifest rather than ignore its layers.
 const FORMAT_LAYERS: u8 = 2;
 const NONCE_BYTES: usize = 24;
 
-/// 128 bits in hexadecimal. The key is not stretched, so a password would be too weak.
+/// Minimum length of the key material: 128 bits in hexadecimal. There is no key stretching, so a password would be too
+/// weak.
 const KEY_BYTES_MIN: usize = 32;
 
-/// Changing this text changes every key.
+/// Context string for key derivation. Changing it changes every derived key.
 const KEY_CONTEXT: &str = "quorate 2026-12 backup encryption key, version 1";
 
 #[derive(Clone)]
 pub struct Key(XChaCha20Poly1305);
 
 impl Key {
-    /// Derives the key from the contents of a key file. In text, the encoding and white space do not matter.
+    /// Derives the key from the contents of a key file. If the file is text, its encoding and white space are ignored.
     pub fn new(file: &[u8]) -> Result<Self> {
         let utf16 = |unit: fn([u8; 2]) -> u16| {
             let units: Vec<u16> = file[2..].as_chunks().0.iter().copied().map(unit).collect();

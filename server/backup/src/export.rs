@@ -29,32 +29,32 @@ use crate::{
     segment::SegmentBuilder,
 };
 
-/// A range ends once its records have this size: large enough for S3, small enough to hold several in memory.
+/// Target size of the records in one key range: large enough for S3, small enough to hold several ranges in memory.
 pub(crate) const RANGE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };
 
-/// The most segments in a range. Each costs every later backup and restore a request.
+/// Maximum number of segments per range. Each segment adds a request to every later backup and restore.
 pub(crate) const CHAIN_MAX: usize = 32;
 
 /// Write a checkpoint when the time since the last one is this many times the time that it took to write.
 const CHECKPOINT_SPACING: u32 = 20;
 
-/// S3 services limit how often one object may be overwritten.
+/// Minimum time between checkpoints, because S3 services limit how often one object may be overwritten.
 const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Layers may hold half as many keys as the ranges, or this many in a small cluster. Beyond that, a walk costs about as
 /// much as the changes did.
 pub(crate) const LAYER_KEYS_MIN: u64 = if cfg!(test) { 100 } else { 10_000 };
 
-/// The longest time between walks, because only a walk drops deleted values from the ranges.
+/// Maximum time between walks, because only a walk drops deleted values from the ranges.
 const WALK_INTERVAL_MAX_MS: u64 = 7 * 86_400_000;
 
-/// Partitions whose changed keys are read concurrently. Each read holds a page in memory.
+/// Number of partitions whose changed keys are read concurrently. Each read holds a page in memory.
 const LOOKUPS_IN_FLIGHT: usize = 16;
 
-/// The backups in a location.
+/// The existing backups in a location.
 pub(crate) struct Previous {
     last_id: Option<String>,
-    /// The latest one that is intact.
+    /// The manifest of the latest intact backup.
     pub(crate) manifest: Option<Manifest>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Export<'a, C> {
     base: Manifest,
     /// The segments of the latest complete backup.
     inherited: BTreeSet<String>,
-    /// The finished ranges, and the base's for the rest.
+    /// The ranges that this backup has finished, and the base backup's ranges for the rest of the key space.
     ranges: RefCell<BTreeMap<[u8; 32], Range>>,
     /// `None` while a checkpoint is being written.
     checkpoint_due: Cell<Option<Instant>>,

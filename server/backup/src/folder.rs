@@ -15,7 +15,7 @@ const SETGID: u32 = 0o2000;
 const GROUP_BITS: u32 = SETGID | 0o070;
 const INHERITED: u32 = SETGID | 0o050;
 
-/// Stores a file atomically and durably. Until then it is `NAME#1`, which listings hide.
+/// Stores a file atomically and durably. Until it is complete, its name is `NAME#1`, which listings hide.
 pub(crate) fn put(root: &Path, name: &str, content: &[Bytes]) -> io::Result<()> {
     let (path, partial, access) = (root.join(name), root.join(format!("{name}#1")), fs::metadata(root)?);
     let parent = path.parent().unwrap_or(root);
@@ -47,7 +47,7 @@ fn create_folder(path: &Path, root: &Metadata) -> io::Result<()> {
     let group_bits = if root.mode() & SETGID == 0 { 0 } else { root.mode() & GROUP_BITS };
     DirBuilder::new().recursive(true).mode(0o700 | group_bits).create(path)?;
     let folder = File::open(path)?;
-    // It may have inherited the group. A change of mode by a user outside that group would clear the setgid bit.
+    // The folder may have inherited the group. A `chmod` by a user outside that group would clear the setgid bit.
     let own = folder.metadata()?;
     if own.mode() & INHERITED != INHERITED || own.uid() != root.uid() && own.uid() == 0 {
         share(&folder, root, FOLDER_MODE);
@@ -61,7 +61,8 @@ fn create(path: &Path, root: &Metadata) -> io::Result<File> {
     Ok(file)
 }
 
-/// Only root can give a file away, and some file systems have no owners or modes. The file then stays private.
+/// Gives a file the ownership of the root folder and a mode, where possible. Only root can change a file's owner, and
+/// some file systems have no owners or modes. The file then stays private.
 fn share(file: &File, root: &Metadata, mode: u32) {
     drop(fchown(file, Some(root.uid()), Some(root.gid())).or_else(|_| fchown(file, None, Some(root.gid()))));
     if file.metadata().is_ok_and(|own| own.gid() == root.gid()) {

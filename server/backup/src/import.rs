@@ -29,22 +29,22 @@ use crate::{
     segment::Records,
 };
 
-/// The limits of one import request, unless a single record is larger: about what a node commits at once.
+/// Size limits of one import request, unless a single record is larger: about one commit's worth on a node.
 const BATCH_RECORDS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Keys of one range that are read or written concurrently in a serving cluster.
+/// Number of keys per range that are read or written concurrently when restoring into a serving cluster.
 const KEYS_IN_FLIGHT: usize = 128;
 
 /// Which keys to restore. The default is the whole backup.
 #[derive(Debug, Default)]
 pub struct Selection {
     pub buckets: BTreeSet<String>,
-    /// Only the items of this group.
+    /// Restore only the items of this group (keys stored together, like a Cassandra partition).
     pub group: Option<Bytes>,
-    /// Only these keys, or sort keys.
+    /// Restore only these keys, or these sort keys of the group.
     pub keys: BTreeSet<Bytes>,
-    /// Write to this bucket instead.
+    /// Restore into this bucket instead of the original one.
     pub target: Option<String>,
 }
 
@@ -54,14 +54,14 @@ pub(crate) struct Source<'a> {
     pub(crate) manifest: &'a Manifest,
     pub(crate) selection: &'a Selection,
     pub(crate) observer: &'a dyn Observer,
-    /// The clock by which values have expired.
+    /// The clock value against which expiry times are compared.
     pub(crate) now: u64,
     pub(crate) skips_damaged: bool,
-    /// Whether locks are left out, because nobody would release them.
+    /// Whether distributed locks are skipped, because no client would release them.
     pub(crate) skips_locks: bool,
-    /// The target's limit. Longer counters, sets and maps are written without their history.
+    /// The target cluster's maximum value size. Larger counters, sets and maps are written without their history.
     pub(crate) value_bytes_max: u64,
-    /// What was skipped so far.
+    /// The damaged parts that have been skipped so far.
     pub(crate) damage: RefCell<BTreeSet<Damage>>,
 }
 
@@ -133,7 +133,8 @@ impl<'a> Source<'a> {
         self.for_ranges_from(0, phase, visit, async |_| ()).await
     }
 
-    /// The same without the `first` ranges. `on_progress` gets the number of leading ranges that are done.
+    /// Like `for_each_range`, but skips the `first` ranges. `on_progress` gets the number of leading ranges that are
+    /// done.
     async fn for_ranges_from(
         &self,
         first: usize,
@@ -264,7 +265,7 @@ impl<'a> Source<'a> {
         if !is_strong && object.register.is_none() || Bug::RestoreImportsRegister.is_on() {
             return Ok(());
         }
-        // The same for every attempt, and not the dot that old contexts name.
+        // The dot is identical on every attempt, and differs from the dot that old contexts name.
         let dot = Dot { actor: Actor(digest as u64 | 1), seq: 1 };
         *bytes = object.into_register().versions.pop().map_or_else(Bytes::new, |version| {
             let op_id = if version.op_id.is_lock() { OpId::NONE.of_lock() } else { OpId::NONE };

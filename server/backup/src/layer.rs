@@ -29,22 +29,23 @@ use crate::{
     segment::{Data, Records, Segment},
 };
 
-/// This many layers of one tier are merged into one of the next. A day of minutely increments has four tiers.
+/// Number of layers of one tier that are merged into one layer of the next. A day of backups, one per minute, has four
+/// tiers.
 pub(crate) const TIER_LAYERS: usize = if cfg!(test) { 3 } else { 8 };
 
-/// Ranges that are read concurrently may be on both sides of a boundary between two files.
+/// Number of files cached per layer. Ranges that are read concurrently may straddle the boundary between two files.
 const CACHED_FILES: usize = 2;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Layer {
     tier: u8,
-    /// Ascending.
+    /// The layer's files, in ascending key order.
     pub(crate) files: Vec<LayerFile>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LayerFile {
-    /// Its greatest key.
+    /// The greatest key in the file.
     last: [u8; 32],
     pub(crate) keys: u64,
     pub(crate) segment: Segment,
@@ -57,7 +58,7 @@ pub(crate) struct LayerWriter {
     data: Data,
 }
 
-/// Reads ranges with the layers applied. In ascending order, it fetches each file about once.
+/// Reads ranges with the layers applied. If ranges are read in ascending order, each file is fetched about once.
 pub(crate) struct LayerReader<'a> {
     repository: &'a Repository,
     layers: Vec<(&'a Layer, Mutex<Cache>)>,

@@ -48,19 +48,20 @@ pub use verify::{Verified, verify};
 
 type Result<T> = std::result::Result<T, AdminError>;
 
-/// Ranges that are processed concurrently: enough to overlap the nodes, compression and storage. It bounds the memory.
+/// Number of ranges processed concurrently: enough to overlap node requests, compression and storage I/O. It bounds
+/// memory use.
 const RANGES_IN_FLIGHT: usize = 4;
 
-/// Manifests that are read concurrently, so that a day of minutely backups takes few round trips.
+/// Number of manifests read concurrently, so that a day of backups, one per minute, takes few round trips.
 const MANIFESTS_IN_FLIGHT: usize = 32;
 
 /// Receives the progress of an operation.
 pub trait Observer {
-    /// A phase such as "verifying" begins.
+    /// Reports the start of a phase, such as "verifying".
     fn phase(&self, name: &'static str);
-    /// Another `share` of the phase, out of 1, is done.
+    /// Reports that a further fraction `share` of the phase is done.
     fn advance(&self, share: f64, records: u64);
-    /// Something that the operator should know, although the operation continues.
+    /// Reports a message for the operator. The operation continues.
     fn note(&self, message: &str);
 }
 

@@ -13,17 +13,18 @@ use object_store::{
 
 use crate::Result;
 
-/// The S3 library's own retries, few enough to report a wrong endpoint within seconds. The repository retries through
-/// longer outages.
+/// Maximum number of retries inside the S3 library: few enough to report a wrong endpoint within seconds. `Repository`
+/// has its own retries for longer outages.
 const RETRIES_MAX: usize = 6;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Enough for the segments in flight on a link of 256 kbit/s. `AWS_TIMEOUT` overrides it.
+/// S3 request timeout: long enough to transfer the segment files in flight at 256 kbit/s. `AWS_TIMEOUT` overrides it.
 const REQUEST_TIMEOUT: &str = "10m";
 
 pub(crate) struct Location {
     pub(crate) store: Arc<dyn ObjectStore>,
-    /// The same store with a checksum in each upload, which Object Lock requires and some other services reject.
+    /// A client for the same store that sends a checksum with each upload, which Object Lock requires and some other
+    /// services reject.
     pub(crate) checksummed: Option<Arc<dyn ObjectStore>>,
     /// An absolute path, or a URL without credentials.
     pub(crate) name: String,
@@ -36,7 +37,7 @@ impl Location {
             None if text.to_ascii_lowercase().starts_with("s3:") => {
                 Err(AdminError::invalid("expected s3://BUCKET/PREFIX"))
             }
-            // The text is not repeated, because it may have credentials.
+            // The error does not quote the location, which may contain credentials.
             None if is_remote(text) => Err(AdminError::invalid("HOST:PATH is not a supported kind of location")
                 .next("mount the remote folder, or use s3://BUCKET/PREFIX; begin a local folder of that name with ./")),
             None => folder(text, creates),
@@ -48,14 +49,14 @@ impl Location {
     }
 }
 
-/// Whether scp, restic or rclone would take it for another machine. A folder that exists keeps working.
+/// True if scp, restic or rclone would parse `text` as a remote `HOST:PATH`, unless a local folder has that name.
 fn is_remote(text: &str) -> bool {
     text.split('/').next().is_some_and(|first| first.contains(':')) && !std::path::Path::new(text).is_dir()
 }
 
 fn folder(path: &str, creates: bool) -> Result<Location> {
     let unusable = |error: String| AdminError::failed(format!("can't use the folder {path:?}: {error}"));
-    // A backup has all data, so a new folder is private.
+    // A backup contains all of the cluster's data, so a new folder is private.
     let created = if creates { fs::DirBuilder::new().recursive(true).mode(0o700).create(path) } else { Ok(()) };
     let folder = created.and_then(|()| fs::read_dir(path)).and_then(|_| fs::canonicalize(path));
     let folder = folder.map_err(|error| unusable(error.to_string()))?;
@@ -67,7 +68,7 @@ fn s3(path: &str) -> Result<Location> {
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let is_valid = !bucket.is_empty() && bucket.bytes().all(is_name) && !prefix.contains('?');
-    // The text is not repeated, because it may have credentials.
+    // The error does not quote the location, which may contain credentials.
     let prefix = Path::parse(prefix).ok().filter(|_| is_valid).ok_or_else(|| {
         AdminError::invalid("expected s3://BUCKET/PREFIX").next("pass credentials and options in AWS_* variables")
     })?;

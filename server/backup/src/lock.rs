@@ -22,16 +22,17 @@ use crate::{
     repository::{LOCKS, SEGMENTS, is_random_name},
 };
 
-/// How long the lease of a killed process blocks the next one.
+/// Lease duration: how long a killed process keeps blocking other processes.
 pub(crate) const LEASE: Duration = Duration::from_secs(60);
 
-/// Renewals per lease. A contender waits for one to distinguish a live holder from a dead one.
+/// Number of renewals per lease duration. A contender waits for a renewal to distinguish a live holder from a dead one.
 const RENEWALS: u32 = 20;
 
 /// The error code of an expired lease.
 const EXPIRED: &str = "lock_expired";
 
-/// How often an operation takes the lock again. Each time, the storage has stalled for most of a minute.
+/// Maximum number of times that an operation reacquires the lock. Each time means that the storage has stalled for most
+/// of a minute.
 const RELOCKS_MAX: usize = 20;
 
 /// Repeats an operation whose lease has expired. It must start over, because another process may have pruned meanwhile.
@@ -47,13 +48,13 @@ pub(crate) async fn relocking<T>(observer: &dyn Observer, operation: impl AsyncF
 
 pub(crate) struct Lock {
     lease: Duration,
-    /// When the last successful renewal began; `None` for a file lock. The monotonic clock stops during a suspend, and the
-    /// wall clock can be set back.
+    /// When the last successful renewal began; `None` for a file lock. Both clocks are kept, because the monotonic
+    /// clock stops during a suspend, and the wall clock can be set back.
     renewed: Cell<Option<(Instant, SystemTime)>>,
 }
 
 impl Lock {
-    /// Fails once another process may soon take over.
+    /// Fails if the lease is so close to expiry that another process may soon take over.
     pub(crate) fn check(&self) -> Result<()> {
         let age = |(instant, time): (Instant, SystemTime)| instant.elapsed().max(time.elapsed().unwrap_or_default());
         if self.renewed.get().is_some_and(|renewed| age(renewed) > self.lease * 3 / 4) {

@@ -29,10 +29,10 @@ use crate::{
     manifest::Span,
 };
 
-/// The most already known records that one request lists: as many as a node reads at once.
+/// Maximum number of already known records that one request lists. It equals the number that a node reads at once.
 pub(crate) const KNOWN_MAX: usize = 1000;
 
-/// Strong reads in flight for one page, enough to fill batches.
+/// Number of concurrent strongly consistent reads per page, enough to fill request batches.
 const READS_IN_FLIGHT: usize = 128;
 
 pub(crate) struct MajorityReader<'a, C> {
@@ -40,13 +40,14 @@ pub(crate) struct MajorityReader<'a, C> {
     wait: Duration,
     /// The nodes whose last request failed. They are asked last.
     pub(crate) suspects: RefCell<BTreeSet<NodeIndex>>,
-    /// The nodes that are read even if a majority does not need them ([`crate::changes`]). One that fails is removed.
+    /// The nodes whose change logs the backup relies on ([`crate::changes`]). They are read even if the majority does
+    /// not need them. A node that fails is removed from the set.
     pub(crate) witnesses: RefCell<BTreeSet<u16>>,
-    /// The highest fencing token so far.
+    /// The highest fencing token seen so far.
     pub(crate) strong_clock: Cell<u64>,
 }
 
-/// One record per key, and the key up to which they are complete.
+/// One record per key, and the last key that the page covers.
 pub(crate) type Page = (Vec<ExportedRecord>, StoreKey);
 
 impl<'a, C: Cluster> MajorityReader<'a, C> {
@@ -54,7 +55,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         Self { cluster, wait, suspects: RefCell::default(), witnesses: RefCell::default(), strong_clock: Cell::new(0) }
     }
 
-    /// The first page of a span. Records in `known`, which ascends, may come without their bytes.
+    /// Returns the first page of a key range. Records in `known`, which is sorted, may be returned without their bytes.
     pub(crate) async fn page(&self, mut span: Span, known: &[RecordId]) -> Result<Page> {
         let mut known = &known[known.partition_point(|id| id.position() < span.after.successor().first_bits())..];
         if known.len() > KNOWN_MAX {
@@ -64,7 +65,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         self.read(span, known, &[]).await
     }
 
-    /// The first page of the records of these keys, which ascend and are not empty.
+    /// Returns the first page of the records of `keys`, which must be sorted and not empty.
     pub(crate) async fn lookup(&self, keys: &[StoreKey]) -> Result<Page> {
         self.read(Span { last: keys[keys.len() - 1], ..Span::ALL }, &[], keys).await
     }

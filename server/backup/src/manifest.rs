@@ -20,14 +20,14 @@ use crate::{
     repository::MANIFESTS, segment::Segment,
 };
 
-/// The manifest of an interrupted backup. It can't be restored; the next backup builds on it.
+/// File name of an interrupted backup's partial manifest. It can't be restored; the next backup builds on it.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Manifest {
     pub(crate) summary: BackupSummary,
-    /// The cluster version whose formats the records and users have.
+    /// The cluster version that determines the format of the records and users.
     pub(crate) cluster_version: u16,
     /// The highest fencing token that was seen.
     pub(crate) strong_clock: u64,
@@ -35,29 +35,29 @@ pub(crate) struct Manifest {
     /// An encoded [`AccessTable`], in base64.
     pub(crate) users: String,
     pub(crate) settings: BTreeMap<String, String>,
-    /// Ascending; the last one ends at the greatest key.
+    /// The key ranges in ascending order; the last one ends at the greatest possible key.
     pub(crate) ranges: Vec<Range>,
-    /// When the walk that produced the ranges began.
+    /// Start time of the full scan that produced the ranges.
     pub(crate) walked_ms: u64,
-    /// The changes since then, oldest first.
+    /// The incremental changes since that full scan, oldest first.
     pub(crate) layers: Vec<Layer>,
     pub(crate) positions: Positions,
-    /// Identifies the ring whose logs the positions refer to.
+    /// Identifies the ring whose change logs `positions` refers to.
     pub(crate) source: String,
-    /// When the cluster was restored; 0 for the original of its lineage.
+    /// When the cluster was itself restored from a backup; 0 if it is the original.
     pub(crate) restored_ms: u64,
     /// The time of the last drop of a bucket before the backup, or 0. `None` if the cluster did not record drops.
     pub(crate) last_drop: Option<u64>,
-    /// Whether the cluster has taken the location over with a full backup.
+    /// Whether this cluster has taken over the backup location by making a full backup.
     pub(crate) is_exclusive: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Range {
-    /// It has the store keys after those of the previous range, up to this one.
+    /// The range's inclusive end. The range starts after the end of the previous one.
     pub(crate) last: [u8; 32],
     pub(crate) records: u64,
-    /// Oldest first.
+    /// The range's segment files, oldest first.
     pub(crate) segments: Vec<Segment>,
 }
 

@@ -20,21 +20,21 @@ use crate::{
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Deletes carry no data, so many can be in flight.
+/// Number of concurrent delete requests. They have no payload, so it can be high.
 const DELETES_IN_FLIGHT: usize = 32;
 
-/// A backup stays if any rule keeps it. The latest always stays.
+/// Retention rules. A backup is kept if any rule selects it, and the latest backup is always kept.
 #[derive(Clone, Debug, Default)]
 pub struct Retention {
     pub count: usize,
     /// Keep all backups that are younger than this.
     pub within_ms: Option<u64>,
-    /// Whether to believe the clock even if it makes all backups far older than that.
+    /// Whether to trust the clock even if it makes all backups appear far older than `within_ms`.
     pub trusts_clock: bool,
-    /// Keep the last backup of this many of the latest hours and days that have one, in UTC.
+    /// Keep the last backup of each of the latest `hourly` hours and `daily` days (in UTC) that have a backup.
     pub hourly: usize,
     pub daily: usize,
-    /// A backup that is known to be restorable. It stays, so the latest need not be intact.
+    /// A backup that is known to be restorable. It is kept, so the latest need not be intact.
     pub verified: Option<String>,
     pub is_dry_run: bool,
 }
@@ -48,13 +48,13 @@ pub struct Pruned {
     pub dry_run: bool,
 }
 
-/// What a sweep knows of concurrent backups.
+/// How pruning is protected against concurrent backups.
 #[derive(Clone, Copy)]
 pub(crate) enum Access<'a> {
     Locked(&'a Lock),
-    /// It assumes that there are none.
+    /// No lock is held, and no backup is assumed to be running.
     Unlocked,
-    /// One may be running, so the segments that no manifest names yet must stay.
+    /// A backup may be running, so segments that no manifest references yet must be kept.
     Shared,
 }
 

@@ -27,24 +27,24 @@ pub(crate) const LOCKS: &str = "locks";
 /// The error code of a delete that the storage's retention forbids.
 pub(crate) const RETAINED: &str = "retained";
 
-/// The pause between the library's rounds of retries, which have their own backoff.
+/// The pause between rounds of the storage library's retries, which have their own backoff.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub struct Repository {
     pub(crate) location: Location,
     pub(crate) key: Option<Key>,
-    /// The name of this process's lease.
+    /// The name of this process's lease on the location's lock.
     pub(crate) holder: String,
     /// How long a request is retried while the storage is throttling or unavailable.
     pub wait: Duration,
-    /// The segments whose checksums were right when this process last read them.
+    /// The segment files whose checksums were valid when this process last read them.
     pub(crate) verified: RefCell<BTreeSet<String>>,
     has_responded: Cell<bool>,
     needs_checksums: Cell<bool>,
 }
 
 impl Repository {
-    /// `creates` says whether a missing folder is created.
+    /// Opens a location. If `creates` is true, a missing folder is created.
     pub fn open(location: &str, key: Option<Key>, creates: bool) -> Result<Self> {
         Self::new(Location::open(location, creates)?, key)
     }

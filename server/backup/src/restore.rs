@@ -39,12 +39,12 @@ use crate::{
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct RestoreOptions {
-    /// `None` for the backup whose restore was interrupted, or else the latest.
+    /// The backup to restore. `None` selects the backup whose restore was interrupted, or else the latest.
     pub id: Option<String>,
-    /// Instead, choose the latest backup that was complete at this time.
+    /// Instead of an id, select the latest backup that was complete at this time.
     pub at_ms: Option<u64>,
     pub selection: Selection,
-    /// Leave the keys that have a value.
+    /// Restore only missing keys, and skip those that currently have a value.
     pub is_only_missing: bool,
     pub is_dry_run: bool,
     pub skips_damaged: bool,
@@ -59,13 +59,13 @@ pub struct RestoreOptions {
 pub struct Restored {
     pub id: String,
     pub dry_run: bool,
-    /// The keys that are written: neither deleted nor expired in the backup.
+    /// Number of keys that are written: neither deleted nor expired in the backup.
     pub keys: u64,
-    /// Those of them that had another value.
+    /// Number of written keys that previously had a different value.
     pub overwritten: u64,
-    /// Keys that are left as they are, because they have a value.
+    /// Number of keys left unchanged because they have a value.
     pub kept: u64,
-    /// Keys with too many or too large siblings for a serving cluster.
+    /// Number of keys skipped because their siblings are too many or too large to write to a serving cluster.
     pub skipped: u64,
     pub buckets: usize,
     pub users: usize,

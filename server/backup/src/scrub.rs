@@ -13,11 +13,11 @@ use crate::{
     segment::Segment,
 };
 
-/// Each file is read once per period, however often backups run.
+/// Scrub period. Each file is read once per period, however often backups run.
 pub(crate) const PERIOD_MS: u64 = 7 * 86_400_000;
 
-/// A backup up to this size is read in full every time, because that costs next to nothing. In a folder, the limit is one
-/// range.
+/// Backups up to this size are read in full every time, because that is cheap. For a local folder, the threshold is
+/// `RANGE_BYTES` instead.
 const SMALL_BYTES_MAX: u64 = if cfg!(test) { RANGE_BYTES } else { 64 << 10 };
 
 /// Returns the names of the damaged segments.
@@ -39,14 +39,16 @@ pub(crate) async fn scrub(repository: &Repository, base: &Manifest, now_ms: u64)
     Ok(damaged)
 }
 
-/// A file's random name gives it a fixed time of the week, so no backup has to record what it has checked.
+/// True if a file's turn to be checked falls within `elapsed_ms`. Its random name determines a fixed time of the week,
+/// so no backup has to record what it has checked.
 pub(crate) fn is_due(name: &str, elapsed_ms: Range<u64>) -> bool {
     let turn_ms = (dynamo::operation::value_hash(name.as_bytes()) as u64) % PERIOD_MS;
     let wait_ms = (turn_ms + PERIOD_MS - elapsed_ms.start % PERIOD_MS) % PERIOD_MS;
     wait_ms < elapsed_ms.end.saturating_sub(elapsed_ms.start)
 }
 
-/// The latest backup whose files all have the right checksums. It reads those that this process has not verified yet.
+/// Returns the latest backup whose files all have valid checksums. Reads the files that this process has not verified
+/// yet.
 pub(crate) async fn latest_intact(repository: &Repository) -> Result<Option<String>> {
     let (stored, mut damaged) = (repository.sizes().await?, BTreeSet::new());
     for id in ids(repository).await?.into_iter().rev() {

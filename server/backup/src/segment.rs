@@ -67,7 +67,7 @@ impl SegmentBuilder {
         self.index.added.push(id);
     }
 
-    /// Stores it, unless it is empty.
+    /// Stores the segment, unless it is empty.
     pub(crate) async fn write(self, repository: &Repository) -> Result<Option<Segment>> {
         let Self { index: Index { added, removed }, data } = self;
         if added.is_empty() && removed.is_empty() {

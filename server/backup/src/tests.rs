@@ -35,7 +35,7 @@ impl Observer for Silent {
     fn note(&self, _: &str) {}
 }
 
-/// One location, as two processes see it.
+/// Returns two handles to one backup location, which stand for two processes.
 fn repositories() -> [Repository; 2] {
     let store = Arc::new(InMemory::new());
     let location = || Location { store: store.clone(), checksummed: None, name: "memory".to_owned(), folder: None };
@@ -46,7 +46,7 @@ async fn back_up(cluster: &Model, repository: &Repository) -> Result<BackupSumma
     back_up_with(cluster, repository, LEASE, async || ()).await
 }
 
-/// `meanwhile` runs between the last segment and the manifest.
+/// Makes a backup, and runs `meanwhile` between writing the last segment file and the manifest.
 async fn back_up_with(
     cluster: &Model,
     to: &Repository,

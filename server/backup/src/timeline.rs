@@ -8,10 +8,11 @@ use futures_util::StreamExt;
 
 use crate::{DAMAGED, Repository, Result, ids, manifest::time_of, summaries};
 
-/// The clocks of healthy nodes differ by less than this.
+/// Upper bound on the clock skew between healthy nodes.
 const SKEW_MS_MAX: u64 = 2_000;
 
-/// A date counts as future if it is more than this ahead. The current time may come from an unsynchronized machine.
+/// A backup counts as dated in the future if it is more than this ahead of the current time, which may come from an
+/// unsynchronized machine.
 const FUTURE_MS_MIN: u64 = 300_000;
 
 /// The backups, oldest first.
@@ -22,14 +23,14 @@ pub(crate) struct Dated {
     pub(crate) id: String,
     pub(crate) started_ms: u64,
     pub(crate) finished_ms: u64,
-    /// Its manifest is unreadable, so its id stands for its date.
+    /// True if the manifest is unreadable, in which case the date is derived from the id.
     pub(crate) is_damaged: bool,
     pub(crate) is_in_future: bool,
-    /// The id of an earlier backup with a later date, which is not in the future.
+    /// The id of an earlier backup that has a later date than this one, unless that date is in the future.
     pub(crate) behind: Option<String>,
-    /// Its date and that of a neighbor are in the wrong order.
+    /// True if the dates of this backup and an adjacent one are out of order.
     pub(crate) is_inverted: bool,
-    /// The latest time at which it can have started.
+    /// Upper bound on the backup's real start time.
     pub(crate) started_by_ms: u64,
 }
 
@@ -41,7 +42,8 @@ impl Timeline {
             let (named_ms, dated) = (time_of(id).unwrap_or(0), Dated { id: id.clone(), ..Dated::default() });
             backups.push(match summary {
                 Ok(it) => Dated { started_ms: it.started_ms, finished_ms: it.finished_ms, ..dated },
-                // An old manifest may be archived or on a bad sector. A wrong key fails for the latest too.
+                // Only the latest manifest must be readable: an old one may be archived or on a bad sector, and a wrong
+                // key fails for the latest too.
                 Err(error) if error.code != DAMAGED && Some(id) == ids.last() => return Err(error),
                 Err(_) => Dated { started_ms: named_ms, finished_ms: named_ms, is_damaged: true, ..dated },
             });

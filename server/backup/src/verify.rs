@@ -21,7 +21,7 @@ use crate::{
 pub struct Verified {
     #[serde(flatten)]
     pub summary: BackupSummary,
-    /// The keys of each bucket that are neither deleted nor expired.
+    /// Number of keys per bucket that are neither deleted nor expired.
     pub buckets: BTreeMap<String, u64>,
     pub users: usize,
     #[serde(skip)]

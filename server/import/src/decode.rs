@@ -51,7 +51,7 @@ pub(crate) struct Text {
     pub(crate) undone: Vec<String>,
     /// A remark about how the input is read, for the user.
     pub(crate) remark: Option<String>,
-    /// Bytes of byte order marks at the beginning, which belong to no record.
+    /// Length of the leading byte order marks, which belong to no record.
     pub(crate) mark_bytes: usize,
 }
 

@@ -9,7 +9,7 @@ use crate::{Line, Options, Origin, Position, RECORD_BYTES_MAX, Record, Refusal, 
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Container {
-    /// Nothing: they follow each other to the end of the input.
+    /// No container: the records follow each other to the end of the input.
     Sequence,
     /// `[…]`.
     Array,
@@ -21,7 +21,7 @@ pub(crate) enum Container {
 
 pub(crate) struct Elements<R> {
     input: R,
-    /// The current position; its line is that of the next byte.
+    /// The current position in the input. Its line number is that of the next byte.
     place: Position,
     container: Container,
     options: Options,

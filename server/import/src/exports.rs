@@ -28,7 +28,7 @@ const TTL_AGE_MAX_MS: u64 = 1_826 * 86_400_000;
 const REDIS_DUMP_NOTE: &str = "redis-dump's hashes, sets, lists and sorted sets are stored as JSON text, and its TTLs \
     restart now; `quorate kv load redis://HOST` keeps types and expiry times";
 
-/// Reads an object that another store has exported; `None` if it is none.
+/// Parses an object that another store has exported. Returns `None` if it is not in a known export format.
 pub(crate) fn read(members: &Members<'_>, options: &Options, origin: &mut Origin) -> Option<Result<Record, String>> {
     let has = |name: &str| members.iter().any(|(field, _)| field == name);
     let field = |name: &str| members.iter().find(|(field, _)| field == name).map(|(_, raw)| *raw);

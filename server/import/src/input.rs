@@ -28,7 +28,7 @@ pub struct Input {
 #[derive(Clone, Debug)]
 pub struct Plan {
     layout: Layout,
-    /// The position from which the first record may begin.
+    /// The earliest position at which the first record may begin.
     start: Position,
     /// A field before the first record that indicates that more pages follow.
     continuation: Option<&'static str>,
@@ -38,7 +38,7 @@ pub struct Plan {
 }
 
 impl Input {
-    /// Examines the beginning of an input. It waits for no more of it than it needs.
+    /// Examines the beginning of an input, without blocking for more bytes than format detection needs.
     pub fn open(input: Box<dyn Read + Send>, options: &Options) -> Result<Self, Refusal> {
         let mut text = decode::open(input, options.encoding.as_deref())?;
         let mut head = Vec::new();

@@ -12,10 +12,11 @@ use serde_json::value::RawValue;
 /// The fields of an object, in their order.
 pub(crate) type Members<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
 
-/// The maximum nesting depth. DynamoDB's 32 levels take 66 in its JSON. Conversions recurse, and reparse each level.
+/// Maximum nesting depth. DynamoDB allows 32 levels, which take 66 in its JSON format. The limit is needed because
+/// conversions recurse, and reparse each level.
 pub(crate) const DEPTH_MAX: usize = 256;
 
-/// Refuses nesting that is far too deep, in one pass.
+/// Checks the nesting depth against the limit, in a single pass.
 pub(crate) fn check_depth(text: &[u8]) -> Result<(), String> {
     let (mut depth, mut at) = (0_usize, 0);
     while let Some(byte) = text.get(at) {
@@ -31,7 +32,8 @@ pub(crate) fn check_depth(text: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// A decimal number as JSON has it: without a plus sign, leading zeros or a bare point. Its digits stay as they are.
+/// Normalizes a decimal number to JSON syntax: no plus sign, leading zeros or bare decimal point. Its digits are
+/// preserved.
 pub(crate) fn number(text: &str) -> Result<String, String> {
     let text = text.trim();
     let (sign, unsigned) = text.strip_prefix('-').map_or(("", text.trim_start_matches('+')), |rest| ("-", rest));
@@ -52,7 +54,7 @@ pub(crate) fn members(text: &[u8]) -> Result<Members<'_>, serde_json::Error> {
 
 struct Object<'a>(Members<'a>);
 
-/// A name that is borrowed where it has no escapes.
+/// A field name, borrowed from the input unless it has escapes.
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 

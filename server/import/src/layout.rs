@@ -15,13 +15,13 @@ use crate::{
 /// fields. No store's records have that many.
 const FIELDS_OF_A_MAP: usize = 64;
 
-/// How many lines are searched for a record if the first line is not one.
+/// Number of lines searched for a record if the first line is not a record.
 const LINES_TRIED: usize = 100;
 
-/// Commands with which text for redis-cli begins.
+/// Commands that identify a file as a redis-cli script.
 const REDIS_COMMANDS: [&[u8]; 5] = [b"SELECT ", b"SET ", b"HSET ", b"HMSET ", b"RPUSH "];
 
-/// The marks with which comment lines begin.
+/// Prefixes of comment lines.
 const COMMENT_MARKS: [&[u8]; 4] = [b"#", b"//", b"--", b";"];
 
 /// The position of a tar archive's signature.
@@ -38,13 +38,13 @@ pub(crate) enum Layout {
 pub(crate) struct TextHead<'a> {
     pub(crate) text: &'a [u8],
     pub(crate) is_all: bool,
-    /// Whether no more of the text will be read.
+    /// True if no more text will be read for detection.
     pub(crate) is_enough: bool,
 }
 
 type Recognised = Result<Option<(Layout, Position)>, Refusal>;
 
-/// The layout, and the position from which its first record may begin; `None` if more of the text is needed.
+/// Returns the layout and the earliest position of the first record; `None` if more text is needed.
 pub(crate) fn of(seen: &TextHead<'_>, options: &Options) -> Recognised {
     match seen.text.iter().position(|byte| !byte.is_ascii_whitespace()) {
         None if seen.is_all || seen.is_enough => lines(),
@@ -57,8 +57,8 @@ pub(crate) fn of(seen: &TextHead<'_>, options: &Options) -> Recognised {
     }
 }
 
-/// The layout of a text that begins with neither a record nor a header. Comments are skipped; other lines above lines of
-/// JSON are refused one by one. If no records follow, the result is `refusal`.
+/// Detects the layout of a text that begins with neither a record nor a header. Comments are skipped; other lines above
+/// lines of JSON are refused one by one. If no records follow, the result is `refusal`.
 pub(crate) fn below_preamble(seen: &TextHead<'_>, options: &Options, refusal: Refusal) -> Recognised {
     if no_text(seen.text).is_some() {
         return Err(refusal);
@@ -300,8 +300,8 @@ fn has_record_line(text: &[u8], options: &Options) -> bool {
     lines.any(|line| Record::read(line.trim_ascii(), options).is_ok())
 }
 
-/// The same without the user's options, since lines within a record that is written over several must not be taken for
-/// records. For that reason the common field names `counter`, `set` and `map` do not count either.
+/// Like `has_record_line`, but ignores the user's options, so that the inner lines of a multi-line record are not
+/// mistaken for records. For the same reason, the common field names `counter`, `set` and `map` do not count.
 fn has_plain_record_line(text: &[u8]) -> bool {
     let mut lines = text.split(|byte| *byte == b'\n').take(LINES_TRIED);
     lines.any(|line| Record::parse(line.trim_ascii()).is_ok_and(|record| !record.is_readable))

@@ -32,8 +32,8 @@ pub use decode::text;
 pub use input::{Input, Records};
 pub use record::{Record, Value, decode_base64};
 
-/// The longest record that is read: a key with the most live values of an object (4 MiB, or one value of 16 MiB) in
-/// base64 or with every byte escaped. Longer lines are skipped and not held in memory.
+/// Maximum length of a record in a file. It fits a key with the largest allowed values (4 MiB in total, or one value of
+/// 16 MiB) in base64 or with every byte escaped. Longer lines are skipped and not held in memory.
 pub const RECORD_BYTES_MAX: usize = 100 << 20;
 
 /// The highest `value_bytes_max` that a cluster can have.
@@ -42,33 +42,34 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// Options for the properties of a file that can't be detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// The name of the text's encoding. By default UTF-8, or what the file's beginning shows.
+    /// The name of the text's encoding. By default UTF-8, or the encoding detected from the start of the file.
     pub encoding: Option<String>,
     /// The field or column that holds the key.
     pub key_field: Option<String>,
     /// The field or column that holds the value. If only the key is named, the whole object or row is the value.
     pub value_field: Option<String>,
-    /// The field or column that holds the group. The key is then a sort key.
+    /// The field or column that holds the group (keys stored together, like a Cassandra partition). The key is then a
+    /// sort key.
     pub group_field: Option<String>,
     /// The field or column that holds the expiry time, in seconds since 1970.
     pub expires_field: Option<String>,
 }
 
-/// What the reader knows about a record besides its content.
+/// Metadata about a record's source.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// A hash of the original, if it is from an export in which every record has its own key.
+    /// A hash of the source record, if it comes from an export in which keys are unique.
     pub digest: Option<u64>,
-    /// What the user should know about its conversion.
+    /// A message for the user about the record's conversion.
     pub note: Option<String>,
 }
 
-/// Added to advice that could otherwise give several records one key.
+/// Appended to error advice that, if followed alone, could give several records the same key.
 const GROUP_ADVICE: &str = "If it takes two fields to identify a record, name the first with --group-field";
 
 impl Options {
-    /// Whether the chosen fields are those of a record. Then its bucket and expiry are kept. Its group is not,
-    /// because released command lines must keep their results.
+    /// True if the chosen fields are `key` and `value`, as in Quorate's own records. A record's bucket and expiry are
+    /// then kept. Its group is not, so that command lines keep the results that they had in earlier releases.
     fn are_of_records(&self) -> bool {
         let is = |chosen: &Option<String>, name: &str| {
             chosen.as_ref().is_some_and(|chosen| chosen.eq_ignore_ascii_case(name))

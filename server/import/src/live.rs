@@ -22,7 +22,7 @@ pub use url::{Url, is_url};
 
 const ALL_SLOTS: RangeInclusive<u16> = 0..=16_383;
 
-/// Keys also expire, so a server need not come back from a restart with all of them.
+/// Minimum percentage of its keys that a server must still have after a restart. It is below 100 because keys expire.
 const KEPT_PERCENT_MIN: u64 = 90;
 
 /// One database of a server, or a whole cluster.
@@ -30,21 +30,22 @@ pub struct Database {
     /// The host, the port and the database's number, without credentials.
     pub name: String,
     pub primaries: Vec<Primary>,
-    /// The reasons to doubt that it was complete when it was opened.
+    /// Warnings, collected when the database was opened, that a scan may not find all keys.
     pub warnings: Vec<String>,
     /// A note about what the URL excludes from the import.
     pub note: Option<String>,
-    /// Whether it is a replica that may lack recent keys.
+    /// True if the server is a replica that may lack recent keys.
     pub is_stale: bool,
     number: i64,
     seed: Server,
-    /// Empty for a standalone server.
+    /// The cluster's slot ranges; empty for a standalone server.
     slots: Vec<Slots>,
 }
 
 pub struct Primary {
     keys: u64,
-    /// Identifies the process, outside of which its cursors mean nothing. `None` if the user may not run `INFO`.
+    /// Identifies the server process, because scan cursors are valid only within one process. `None` if the user may
+    /// not run `INFO`.
     run_id: Option<String>,
     server: Server,
     slots: Vec<RangeInclusive<u16>>,
@@ -53,18 +54,18 @@ pub struct Primary {
 /// A range of hash slots, with the host and the port of its primary.
 type Slots = (RangeInclusive<u16>, (String, u16));
 
-/// How a key or an item in Quorate relates to the source.
+/// Whether a key or item that is stored in Quorate still exists in the Redis source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Present,
     /// The source has a key of this name, but of another type or without this element.
     Stale,
-    /// The source has no key of this name, or one that may not replace it.
+    /// The source has no key of this name, or has one that can't be imported in its place.
     Absent,
 }
 
 impl Database {
-    /// Commands are retried for `wait` while a server is unavailable.
+    /// Opens a database. Commands are retried for `wait` while a server is unavailable.
     pub fn open(url: Url, wait: Duration) -> io::Result<Self> {
         let ignored = |name| format!("the URL's parameter `{name}` has no effect");
         let (number, warnings) = (url.database, url.ignored.iter().map(ignored).collect());

@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 const HASH: &[u8] = b"\xffQRESP\0h";
 const ESCAPED_STRING: &[u8] = b"\xffQRESP\0s";
 
-/// Reserved for these headers and future ones.
+/// The prefix that is reserved for the current headers and future ones.
 const RESERVED: &[u8] = b"\xffQ";
 
 pub type Hash = BTreeMap<Bytes, Bytes>;
@@ -24,7 +24,7 @@ pub enum ProxyValue {
 }
 
 impl ProxyValue {
-    /// Whatever a native client has stored is a string.
+    /// Decodes a stored value. Anything that a native Quorate client has stored is a Redis string.
     pub fn decode(stored: Bytes) -> Self {
         if stored.starts_with(ESCAPED_STRING) {
             return Self::String(stored.slice(ESCAPED_STRING.len()..));

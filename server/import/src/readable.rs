@@ -14,8 +14,8 @@ use serde_json::value::RawValue;
 
 use crate::json;
 
-/// The kind and the JSON text of a stored value, if it is a counter, set or map. Concurrent changes can leave a key with
-/// several kinds, which only its bytes can represent.
+/// Returns the kind and the JSON text of a stored value, if it is a counter, set or map. Concurrent changes can leave a
+/// key with several kinds, which only its bytes can represent.
 pub fn decode(bytes: &Bytes) -> Option<(Kind, String)> {
     let state = State::decode(bytes)?;
     let kind = state.kind()?;
@@ -25,7 +25,7 @@ pub fn decode(bytes: &Bytes) -> Option<(Kind, String)> {
     Some((kind, text(&state.value(kind)).ok()?))
 }
 
-/// A value as one line of JSON. Fails if a client has stored something that is not text, or not JSON.
+/// Formats a value as one line of JSON. Fails if a client has stored something that is not text, or not JSON.
 pub fn text(value: &Value) -> Result<String, String> {
     let utf8 = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).map_err(|error| error.to_string());
     match value {
@@ -46,7 +46,7 @@ pub fn text(value: &Value) -> Result<String, String> {
     }
 }
 
-/// The `count` highest integer fields of a map, the highest first.
+/// Returns the `count` highest integer fields of a map, the highest first.
 pub fn top(value: &Value, count: usize) -> Vec<(Cow<'_, str>, i64)> {
     let Value::Map(fields) = value else { return Vec::new() };
     crdt::top(fields, count).into_iter().map(|(name, number)| (String::from_utf8_lossy(name), number)).collect()
@@ -62,10 +62,10 @@ pub(crate) fn encode(kind: Kind, raw: &RawValue) -> Result<Bytes, String> {
     state(parse(kind, raw)?)
 }
 
-/// The bytes of a new state with this content.
+/// Encodes a new CRDT state with this content.
 ///
-/// Its writer is derived from the content. If a file is loaded twice and the two writes end up as siblings, they are then
-/// one state; with random writers, their counters would add up.
+/// Its writer ID is derived from the content. If a file is loaded twice and the two writes end up as siblings, they
+/// merge into one state; with random IDs, their counters would add up.
 pub(crate) fn state(value: Value) -> Result<Bytes, String> {
     let writer = value_hash(text(&value)?.as_bytes()) as u64;
     let state = State::from_value(value, writer).map_err(|failure| failure.message.into_owned())?;

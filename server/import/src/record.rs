@@ -36,13 +36,13 @@ use crate::{
     readable, sort_key,
 };
 
-/// Fields that only a record has: an object with one of them is a record, or an attempt at one.
+/// Field names that identify a record: an object with any of them is parsed as a record, even if it is malformed.
 pub(crate) const RECORD_FIELDS: [&str; 6] = ["key", "key_base64", "value", "value_base64", "values", "values_base64"];
 
 /// The field with the time at which values expire.
 const EXPIRES: &str = "expires_unix_ms";
 
-/// What programs write for a field without a content.
+/// The JSON text of a field that has no value.
 const NULL: &str = "null";
 
 /// Times in this range are probably seconds since 1970 (from 2001 to 5138): as milliseconds, they would be in the first
@@ -53,19 +53,19 @@ const SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
 pub struct Record {
     /// The bucket, if the file names one.
     pub bucket: Option<String>,
-    /// The group, if the key is the sort key of an item.
+    /// The group (like a Cassandra partition key), if any. The key is then the sort key within that group.
     pub group: Option<Bytes>,
     pub key: Bytes,
-    /// At least one; several when they are concurrent.
+    /// The key's values: at least one, and several if there are siblings.
     pub values: Vec<Value>,
-    /// Whether a counter, set or map stands for its content, and not for the bytes of its state.
+    /// True if a counter, set or map is represented by its readable content rather than by its binary CRDT state.
     pub is_readable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     pub bytes: Bytes,
-    /// The time from which on reads no longer return it, in milliseconds since 1970; `None`: never.
+    /// The expiry time in milliseconds since 1970; `None` if the value never expires.
     pub expires_unix_ms: Option<u64>,
 }
 
@@ -120,7 +120,7 @@ impl Record {
         Ok(Self { bucket, group: None, key, values, is_readable: false })
     }
 
-    /// The same record as an item of a group, if there is one and its name is allowed.
+    /// Returns this record as an item of `group`, if one is given. Fails if the name is not allowed.
     pub(crate) fn in_group(self, group: Option<Bytes>) -> Result<Self, String> {
         let record = Self { group, ..self };
         if record.group.is_some() {
@@ -338,7 +338,8 @@ pub(crate) fn expiry_in_seconds(text: &str) -> Result<Option<u64>, String> {
 pub(crate) const GROUPED_FIELD_ADVICE: &str =
     "--key-field key --value-field value --group-field group ignores unknown fields";
 
-/// What to do about a field besides `key` and `value`. Storing the whole record would ignore its bucket.
+/// Returns advice for an object with a field other than `key` and `value`. Storing the whole record would ignore its
+/// bucket.
 pub(crate) fn extra_field_advice(has_bucket: bool) -> String {
     let whole = if has_bucket { "" } else { "; --key-field key alone stores the whole record as the value" };
     format!("--key-field key --value-field value ignores unknown fields and groups{whole}. {GROUP_ADVICE}")

@@ -1,13 +1,13 @@
 //! Encodes decimal numbers as sort keys, whose byte order matches their numeric order. An unsigned 64-bit integer is
 //! just padded with zeros, so that applications can easily write the same keys.
 
-/// The digits of the largest 64-bit integer.
+/// Number of digits in the largest 64-bit integer.
 pub(crate) const DIGITS: usize = 20;
 
-/// DynamoDB's numbers are below 1E+126.
+/// Maximum number of integer digits. DynamoDB's numbers are below 1E+126.
 const LARGE_DIGITS: usize = 126;
 
-/// The sort key of a number, which may have a sign, a fraction and an exponent.
+/// Returns the sort key of a number, which may have a sign, a fraction and an exponent.
 pub(crate) fn of_number(number: &str) -> Result<String, String> {
     let invalid = || format!("the sort key {number} is not a number below 1E+{LARGE_DIGITS}");
     let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);

@@ -16,7 +16,7 @@ use crate::{
 
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// How many lines are searched for the header: reports have a title and an empty line above it.
+/// Number of lines searched for the header row, because exported reports have a title and an empty line above it.
 const HEADER_LINES: usize = 10;
 
 /// What the columns of a table mean.
@@ -25,8 +25,8 @@ pub(crate) struct Columns {
     separator: u8,
     /// The byte that ends a row: a line feed, or a carriage return alone, as spreadsheets for the Macintosh write it.
     end: u8,
-    /// Every separator in the header is followed by a space, as people type lists: these spaces belong to no field.
-    /// Between bars, fields have no spaces at their edges at all.
+    /// True if every separator in the header is followed by a space, as in hand-typed lists. Such spaces are not part
+    /// of a field. With `|` as the separator, fields are trimmed on both sides.
     is_spaced: bool,
     roles: Vec<Role>,
 }
@@ -41,7 +41,7 @@ enum Role {
     ValueBase64,
     Expires,
     ExpiresInSeconds,
-    /// A part of the value, with its name and its other role.
+    /// A column that becomes a field of the value, with its name and any other role that it has.
     Part(String, Box<Self>),
     /// A column that was not chosen.
     Ignored,
@@ -64,7 +64,7 @@ pub(crate) fn header(seen: &TextHead<'_>, options: &Options) -> Result<Option<(L
         let length = newline.map_or(rest.len(), |at| at + 1);
         let text = rest[..length].trim_ascii_end();
         (offset, line) = (offset + length, line + 1);
-        // Excel's own notation.
+        // Excel declares the separator in a `sep=` line.
         if let Some(separator) = text.strip_prefix(b"sep=").and_then(<[u8]>::first) {
             separators = vec![*separator];
             continue;

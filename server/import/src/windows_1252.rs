@@ -2,14 +2,14 @@
 //! The heuristic checks that non-ASCII bytes decode to letters at plausible positions in words. Text in other code
 //! pages and binary data fail this check, and the user must then name the encoding.
 
-/// The most consecutive letters beyond ASCII: "Größe", "créée".
+/// Maximum number of consecutive non-ASCII letters, as in "Größe" or "créée".
 const LETTERS_MAX: usize = 2;
 
 /// Characters that occur between two letters: apostrophes, dashes, spaces, hyphens. In other code pages, these bytes
 /// are letters.
 const WITHIN_WORDS: [u8; 8] = [0x85, 0x91, 0x92, 0x96, 0x97, 0xa0, 0xad, 0xb7];
 
-/// Whether text that is not UTF-8 must be windows-1252.
+/// True if text that is not valid UTF-8 is unambiguously windows-1252.
 pub(crate) fn is_western(text: &[u8]) -> bool {
     let is_ascii_letter = |at: Option<usize>| at.and_then(|at| text.get(at)).is_some_and(u8::is_ascii_alphabetic);
     let (mut at, mut words) = (0, 0_usize);
@@ -33,7 +33,7 @@ pub(crate) fn is_western(text: &[u8]) -> bool {
     words > 0 && !has_utf_8(text)
 }
 
-/// Whether a part of a text is UTF-8 beyond ASCII.
+/// True if the text contains a non-ASCII UTF-8 character.
 pub(crate) fn has_utf_8(text: &[u8]) -> bool {
     // A German word that ends in "ß" before a closing quote looks like a character of UTF-8.
     let is_chance = |character: char| matches!(character, '\u{7c0}'..='\u{7ff}');

@@ -51,18 +51,19 @@ pub trait Disk {
 
 /// A file whose length never changes.
 pub trait DiskFile {
-    /// Its length.
+    /// Returns the file's length.
     fn bytes(&self) -> io::Result<u64>;
 
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
-    /// Overwrites a part. Until [`DiskFile::flush`] has returned, a power cut may undo it, also for some sectors only.
+    /// Overwrites a byte range. Until [`DiskFile::flush`] has returned, a power cut may undo any of the written
+    /// sectors.
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes durable what was written.
+    /// Makes all earlier writes durable.
     fn flush(&self) -> io::Result<()>;
 
-    /// Overwrites a part, which is durable when this returns. What was written before may not be.
+    /// Overwrites a byte range and makes it durable. Earlier writes may remain unflushed.
     fn write_durably(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write(offset, bytes)?;
         self.flush()

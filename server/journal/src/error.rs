@@ -60,7 +60,8 @@ pub enum JournalError {
         "{path}: could not {action}: {source}. Nothing that was acknowledged was changed: check the disk and try again"
     )]
     Io { path: PathBuf, action: &'static str, source: io::Error },
-    /// The kernel may have dropped what it could not write, and would report the next flush as a success.
+    /// A write or flush failed. It is not retried, because the kernel may have dropped the unwritten pages, and would
+    /// report the next flush as a success.
     #[error(
         "{path}: could not {action}: {source}. Records since the last flush may or may not be stored. The journal \
          rejects writes until it is opened again and replayed"

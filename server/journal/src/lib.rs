@@ -32,7 +32,7 @@ use error::FileError;
 use record::{ALIGNMENT, HEAD_BYTES, NO_HEAD, Seed, stored_bytes};
 use segments::{PAGE_BYTES, Segments};
 
-/// With fewer, releasing records would never free a whole segment while another one is written.
+/// Minimum number of segments. With fewer, no whole segment could be released while another is being written.
 const SEGMENTS_MIN: usize = 2;
 
 /// The buffer capacity that is kept for the next append. Few group commits are larger.
@@ -51,8 +51,8 @@ pub struct Settings {
     /// The length of a segment's file: a multiple of 4 KiB. The journal waits while one is allocated, and only whole
     /// segments are released.
     pub segment_bytes: u64,
-    /// The most segments. The journal is full when it has this many and none is released. They must have space for
-    /// several of the largest records: one that never fits is refused as if the journal were full.
+    /// Maximum number of segments. The journal is full when it has this many and none is released. They must have space
+    /// for several of the largest records: a record that can never fit is refused as if the journal were full.
     pub segments_max: usize,
 }
 

@@ -26,7 +26,7 @@ const END_TAG: &[u8; 8] = b"log ends";
 /// Records start at multiples of this, so a search for the next one need not try every byte.
 pub(super) const ALIGNMENT: u64 = 8;
 
-/// The longest record: the same as the store's, which is eight of the largest configurable values.
+/// Maximum record length. It equals the store's limit, which is eight times the largest configurable value size.
 pub const RECORD_BYTES_MAX: usize = 8 * (16 << 20);
 
 /// The seed of a journal's checksums.
@@ -41,7 +41,7 @@ pub(super) struct Head {
     content_checksum: u64,
 }
 
-/// The bytes that a record of this length takes.
+/// Returns the on-disk size of a record with `length` bytes of content.
 pub(super) fn stored_bytes(length: usize) -> u64 {
     (HEAD_BYTES + length as u64).next_multiple_of(ALIGNMENT)
 }
@@ -51,7 +51,7 @@ impl Seed {
         Self(xxh3_64(identity))
     }
 
-    /// Adds a record for a position. It must not be longer than [`RECORD_BYTES_MAX`].
+    /// Appends the encoding of a record at `position`. The content must not be longer than [`RECORD_BYTES_MAX`].
     pub(super) fn encode(self, into: &mut Vec<u8>, position: u64, content: &[u8]) {
         let start = into.len();
         into.extend_from_slice(&(content.len() as u32).to_le_bytes());
@@ -63,12 +63,12 @@ impl Seed {
         into.resize(start + stored_bytes(content.len()) as usize, 0);
     }
 
-    /// The head that these bytes are at a position, if they are one.
+    /// Decodes a record header. Returns `None` if the bytes are not a valid header at `position`.
     pub(super) fn decode(self, position: u64, head: &[u8]) -> Option<Head> {
         let (numbers, checksums) = head.split_at_checked(8)?;
         let (checksum, content_checksum) = checksums.split_at_checked(8)?;
         let checksum = u64::from_le_bytes(checksum.try_into().ok()?);
-        // Most of what is searched is empty.
+        // Check for zero first, because most of the searched space is zeros.
         if checksum == 0 || checksum != self.checksum(position, numbers) {
             return None;
         }

@@ -15,7 +15,7 @@ use super::{
     segments::Segments,
 };
 
-/// The largest read: enough for the disk to read ahead, without taking much memory.
+/// Maximum read size: enough for the disk to read ahead, without taking much memory.
 const READ_BYTES: usize = 1 << 20;
 
 /// Reads start at this size and double, because a clean shutdown usually leaves nothing to replay.
@@ -27,8 +27,8 @@ pub(super) struct LogEnd {
     pub(super) is_marked: bool,
 }
 
-/// Calls `visit` with all records from a position on, makes them durable, and returns the position behind them. Nothing
-/// is left behind it that could be read as a record later.
+/// Calls `visit` with all records from a position on, makes them durable, and returns the end of the log. Leaves
+/// nothing after that end that could later be read as a record.
 pub(super) fn replay<D: Disk>(
     segments: &Segments<D>,
     seed: Seed,
@@ -39,7 +39,7 @@ pub(super) fn replay<D: Disk>(
     let mut last = from..from;
     while let Some(head) = reader.head(seed, last.end)? {
         let next = head.next(last.end);
-        // The space for a record, and for the head behind it, is had before it is written.
+        // Space for a record and for the next header is allocated before the record is written.
         if next + HEAD_BYTES > segments.end() {
             return Err(segments.next_is_missing());
         }

@@ -32,7 +32,7 @@ pub(super) struct Segments<D: Disk> {
 }
 
 impl<D: Disk> Segments<D> {
-    /// Creates the first file of a journal, whose positions are not smaller than `from`.
+    /// Creates the first file of a journal whose positions start at or after `from`.
     pub(super) fn create(disk: D, settings: &Settings, from: u64) -> Result<Self, JournalError> {
         let mut segments = Self::new(disk, settings);
         segments.first = from.div_ceil(segments.content_bytes);
@@ -43,8 +43,8 @@ impl<D: Disk> Segments<D> {
         Ok(segments)
     }
 
-    /// Opens the files that have the positions from `from` on. Returns the numbers of the others, too: they were
-    /// released, but not used again.
+    /// Opens the files that cover the positions from `from` on. Also returns the numbers of the earlier files, which
+    /// were released but not yet recycled.
     pub(super) fn open(disk: D, settings: &Settings, from: u64) -> Result<(Self, Vec<u64>), JournalError> {
         let mut segments = Self::new(disk, settings);
         segments.first = from / segments.content_bytes;

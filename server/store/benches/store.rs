@@ -36,7 +36,7 @@ const READS: usize = 64 << 10;
 /// The hint benchmark uses one in this many keys, because in a cluster few keys have hints.
 const HINTED_PART: u64 = 5;
 
-/// The owner that the hints are for.
+/// The target node of the hints.
 const TARGET: NodeId = NodeId(2);
 
 fn main() {

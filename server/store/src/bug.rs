@@ -22,49 +22,49 @@ bugs! {
     [INDEXES]
     /// A merge does not update the indexes.
     MergeSkipsIndex,
-    /// A write that changes only an item's expiry does not update its entry.
+    /// A write that changes only an item's expiry does not update its index entry.
     TouchSkipsIndex,
     /// Readers use an index that is not complete.
     ServePartialIndex,
-    /// Writes leave an incomplete index to its build, also those behind the build's cursor.
+    /// Writes do not update an index that is being built, even for keys that the build has already passed.
     MissBehindBuild,
-    /// Only a list that completes has expired entries pruned.
+    /// Expired index entries are pruned only if a listing runs to completion.
     PruneOnlyAtEnd,
-    /// The entries of reaped records and dropped partitions stay.
+    /// The index entries of purged records and dropped partitions are not deleted.
     DropKeepsEntries,
-    /// A scrub keeps the marker of a group whose partition was dropped.
+    /// A scrub keeps the index marker of a group (keys stored together) whose partition was dropped.
     KeepEmptyMarker,
-    /// A list takes sort keys that were cut in the order of their entries.
+    /// A listing returns sort keys that the index has truncated in index order, without sorting them.
     MisorderCutKeys,
     /// A bucket's index omits the items of its groups.
     BucketOmitsItems,
-    /// A build skips an unreadable record.
+    /// An index build skips an unreadable record.
     BuildSkipsUnreadable,
     /// A scan through an index does not report an unreadable record.
     ScanSkipsUnreadable,
-    /// A member's old score stays in the ranking.
+    /// A member's old score stays in the ranking (an in-memory index by score).
     KeepOldScore,
-    /// A ranking does not join siblings.
+    /// A ranking does not merge siblings.
     ScoreOneSibling,
     /// A merge does not update the rankings.
     RepairSkipsRanking,
     /// A ranking keeps its expired members.
     RankExpired,
-    /// A sweep selects every record that the expiry index nominates.
+    /// The search for expired records trusts the expiry index, without checking the records.
     TrustExpiryEntry,
-    /// A record keeps its entry when its TTL is shortened or it is deleted.
+    /// A record keeps its old expiry index entry when its TTL is shortened or it is deleted.
     NewTtlKeepsExpiryEntry,
-    /// The expiry index is used although a release without it has written since.
+    /// The expiry index is used although a release that does not maintain it has written since.
     ExpiryIndexSurvivesRollback,
-    /// The expiry index counts as complete although a full disk has kept an entry out.
+    /// The expiry index counts as complete although a full disk has prevented an entry from being written.
     FullDiskHidesTombstones,
-    /// A sweep's correction of an entry is applied although the record has changed.
+    /// A queued correction of an expiry index entry is applied although the record has changed since.
     LateExpiryCorrection,
-    /// A scrub restores no entry of the expiry index.
+    /// A scrub does not restore missing entries of the expiry index.
     ScrubSkipsExpiryIndex,
 
     [SCRUB]
-    /// A restart begins the scrub again.
+    /// After a restart, the scrub starts from the beginning.
     ForgetScrubCursor,
     /// The scrub skips partitions that were split since its pass began.
     ScrubSkipsSplit,

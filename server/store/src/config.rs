@@ -9,11 +9,10 @@ use crate::{
     limits::{MAP_BYTES, mappable_bytes},
 };
 
-/// The most shards. More would only shrink the groups of writes that share a commit, and every shard costs its own
-/// flushes.
+/// Maximum number of shards. More would only make group commits smaller, and every shard does its own flushes.
 pub(crate) const SHARDS_MAX: u8 = 16;
 
-/// The most shards that a new directory gets by default, on a machine with more than two cores. More writers would
+/// Maximum default number of shards for a new directory, on a machine with more than two cores. More writers would
 /// compete for the disk's flushes instead of sharing one.
 const SHARDS_DEFAULT_MAX: usize = 4;
 
@@ -23,7 +22,7 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// The default memory for the log of recent writes.
 const RECENT_BYTES: u64 = 32 << 20;
 
-/// With less, copy-on-write would find no space beside the data.
+/// Minimum configurable size limit. With less, LMDB's copy-on-write would have no space for new pages.
 pub const BUDGET_BYTES_MIN: u64 = 2 << 20;
 
 #[derive(Clone, Debug)]
@@ -34,28 +33,29 @@ pub struct StoreConfig {
     pub cluster: u128,
     /// The node's id; the directory of another node is refused.
     pub node: NodeId,
-    /// The encoded layout for a new store. `None` forbids creating one: where the data directory should hold data and
-    /// does not, because its disk is not mounted for example, the node must not start with an empty store.
+    /// The encoded ring layout for a new store. `None` forbids creating a store: if the data directory should hold data
+    /// and does not, for example because its disk is not mounted, the node must not start empty.
     pub initial_layout: Option<Vec<u8>>,
     /// How many shards a new directory gets: a power of two up to 16, which never changes afterwards. `None` chooses by
-    /// the number of cores, up to 4. With two cores or fewer it is 1, because one writer's larger groups are worth more
-    /// than two writers' flushes.
+    /// the number of cores, up to 4. With two cores or fewer it is 1, because one writer with larger group commits is
+    /// faster than two that flush separately.
     pub shards: Option<u8>,
     /// Bytes that records may use on disk; hints may use a tenth as many in addition. `None`: no limit but the disk.
     pub max_bytes: Option<u64>,
-    /// Memory for records that were read or written lately; 0 for none.
+    /// Memory for records that were recently read or written; 0 for none.
     pub cache_bytes: u64,
-    /// Memory for the latest writes, which watchers read; 0 for none.
+    /// Memory for the latest writes, from which clients' change streams (watches) are served; 0 for none.
     pub recent_bytes: u64,
-    /// Starts checkpoints early, so that the active overlays of all shards stay within this. Hints get half as much.
+    /// Memory limit for the active memtables (overlays) of all shards, which are flushed early to stay within it. Hints
+    /// get half as much.
     pub overlay_bytes_max: u64,
     /// Lowers the limits of the shards' write queues, so that together they stay within this. Hints get half as much.
     pub queue_bytes_max: usize,
-    /// Memory for the rankings of all shards.
+    /// Memory for the rankings (indexes by score) of all shards.
     pub ranking_bytes_max: usize,
-    /// Whether a writer stays awake between groups that follow each other closely.
+    /// Whether a writer thread busy-polls between group commits that follow each other closely.
     pub busy_poll: bool,
-    /// The longest value that is accepted.
+    /// Maximum value size.
     pub value_bytes_max: u64,
     /// How long a data file must be mostly free before it is compacted automatically; `None` for never.
     pub compact_after: Option<Duration>,

@@ -104,8 +104,8 @@ const NODE_MAP_BYTES: u64 = 2 << 30;
 /// they can still be stored when the disk fills up later.
 const NODE_STEP_BYTES: u64 = 1 << 20;
 
-/// Pages that storing a metadata entry may take besides its own: copies of the pages above it, and LMDB's list of free
-/// pages.
+/// Pages that storing a metadata entry may take in addition to its own: copies of the pages above it, and LMDB's list
+/// of free pages.
 const NODE_OVERHEAD_PAGES: u64 = 32;
 
 const METADATA_IDENTITY: &str = "identity";

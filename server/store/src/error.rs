@@ -13,7 +13,7 @@ use journal::JournalError;
 use rustix::io::Errno;
 
 /// Why a data directory can't be opened. Files may have been created in it, but nothing that was acknowledged was
-/// changed. Nothing may be deleted to make the error go away without knowing what that loses.
+/// changed. Never delete files to clear the error without knowing what data that loses.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(

@@ -40,34 +40,34 @@ use crate::{
 
 const METADATA_PREFIX: &str = "feed/";
 
-/// A block ends once its entries take this much, so that about three share a page.
+/// Target size of a block's entries, chosen so that about three blocks share a page.
 const BLOCK_BYTES: usize = 1_152;
 
-/// The head of each log, by its name.
+/// The head (bounds and totals) of each log, by the log's name.
 pub(crate) type Heads = BTreeMap<Vec<u8>, Head>;
 
 /// The state of the logs that a shard's writer and readers share.
 #[derive(Default)]
 pub(crate) struct FeedLogs {
-    /// As committed. Only the writer changes them.
+    /// The committed heads. Only the writer changes them.
     heads: RwLock<Heads>,
     retentions_ms: Mutex<Arc<BTreeMap<String, u64>>>,
-    /// Whether the writer has yet to apply the retentions.
+    /// True if the retention settings have changed and the writer has not applied them yet.
     pub(crate) is_outdated: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) bounds: Bounds,
-    /// The newest configurations under which the trimmed entries, and any entries, were stored.
+    /// The newest ring epoch under which a trimmed entry was stored. `epoch` is the newest for any entry.
     pub(crate) trimmed_epoch: u64,
     pub(crate) epoch: u64,
-    /// 0 for a disabled log, whose blocks are still to be deleted.
+    /// Retention time; 0 for a disabled log whose blocks are still to be deleted.
     pub(crate) retention_ms: u64,
     /// No block is older than this.
     pub(crate) oldest_ms: u64,
     pub(crate) bytes: u64,
-    /// The index that stands for the latest removal of a damaged record, or 0.
+    /// The log index that marks the latest removal of a damaged record, or 0.
     pub(crate) lost_key_index: u64,
 }
 

@@ -14,13 +14,13 @@ use std::{
 
 use dynamo::{ident::StoreKey, layout::bucket_of, reap::Reads, record};
 
-/// A key can be in this many adjacent slots. A new key takes the one that was read least recently.
+/// Associativity: a key can be in this many adjacent slots. A new key replaces the least recently read one.
 const WAYS: usize = 4;
 
-/// The table has a slot for this many bytes of the quotas, which is about the smallest entry.
+/// The table has one slot per this many bytes of cache quota, which is about the size of the smallest entry.
 const QUOTA_BYTES_PER_SLOT: u64 = 128;
 
-/// From 32 KiB to 64 MiB. Larger caches protect only their most recently read entries.
+/// Bounds on the number of slots (32 KiB to 64 MiB). Larger caches protect only their most recently read entries.
 const SLOTS_MIN: u64 = 1 << 12;
 const SLOTS_MAX: u64 = 1 << 23;
 
@@ -32,20 +32,20 @@ const COUNT_SHIFT: u32 = 38;
 const TIME_MASK: u64 = (1 << COUNT_SHIFT) - 1;
 
 pub struct RecentReads {
-    /// `None` while no bucket is a cache.
+    /// The table; `None` while no bucket is a cache.
     table: RwLock<Option<Arc<Table>>>,
     slots_max: u64,
     began: Instant,
 }
 
 struct Table {
-    /// In ascending order.
+    /// The names of the cache buckets, sorted.
     buckets: Vec<String>,
-    /// Their number is a power of two.
+    /// The slots. Their number is a power of two.
     slots: Arc<[AtomicU64]>,
 }
 
-/// Notes the reads of one batch, which share a time.
+/// Records the reads of one batch, which share a timestamp.
 pub(crate) struct ReadRecorder {
     table: Arc<Table>,
     now_ms: u64,
@@ -57,14 +57,15 @@ impl RecentReads {
         Self { table: RwLock::default(), slots_max, began: Instant::now() }
     }
 
-    /// Sets the cache buckets, with their quotas. The table grows with them, and keeps what it has.
+    /// Sets the cache buckets and their quotas. The table grows with the quotas, and keeps its contents.
     pub fn track(&self, caches: BTreeMap<String, u64>) {
         let wanted = caches.values().fold(0, |sum: u64, quota| sum.saturating_add(quota / QUOTA_BYTES_PER_SLOT));
         let count = wanted.clamp(SLOTS_MIN, self.slots_max).next_power_of_two() as usize;
         let table = (!caches.is_empty()).then(|| {
             let slots = match self.table().map(|table| Arc::clone(&table.slots)) {
                 Some(slots) if slots.len() >= count => slots,
-                // A key's position is the low bits of its hash, so each set is copied to all that it splits into.
+                // A key's set is chosen by the low bits of its hash, so each old set is copied to all the sets that it
+                // splits into.
                 Some(slots) => (0..count).map(|at| AtomicU64::new(slots[at % slots.len()].load(Relaxed))).collect(),
                 None => (0..count).map(|_| AtomicU64::new(0)).collect(),
             };

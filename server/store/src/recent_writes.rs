@@ -26,10 +26,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{disk::filesystem, error::OpenError, wall_clock::wall_ms};
 
-/// The saved log, in the store's folder: the encoded log, then its checksum.
+/// Name of the file in the store's folder that holds the saved log: the encoded log, then its checksum.
 const FILE: &str = "recent-writes";
 
-/// Must change whenever the log's encoding does. A file of another format fails its checksum.
+/// Format version of the file. Must change whenever the log's encoding does. A file of another format fails its
+/// checksum.
 const FORMAT: u64 = 1;
 
 /// A write that is durable on this node.
@@ -41,12 +42,12 @@ pub struct RecentWrites {
     bytes_max: usize,
     log: Mutex<WriteLog<RecentWrite>>,
     newest: watch::Sender<u64>,
-    /// When the log began, and what the system clock showed then.
+    /// The log's start time by the monotonic clock and by the system clock.
     unconfirmed_start: Mutex<Option<(Instant, u64)>>,
 }
 
 impl RecentWrite {
-    /// See [`LoggedWrite::change`]. The first reader decodes it for all.
+    /// See [`LoggedWrite::change`]. The first reader decodes it, and the result is cached.
     pub fn change(&self) -> Option<&StoredChange> {
         let (write, change) = &*self.0;
         change.get_or_init(|| write.change()).as_ref()
@@ -66,8 +67,8 @@ impl AsRef<LoggedWrite> for RecentWrite {
 }
 
 impl RecentWrites {
-    /// An empty log with a size limit. `id` distinguishes it from those of other starts; `is_first` if the store is
-    /// new.
+    /// Creates an empty log with a size limit. `id` distinguishes it from the logs of other runs of the node.
+    /// `is_first` is true if the store is new.
     pub(crate) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let now_ms = wall_ms();

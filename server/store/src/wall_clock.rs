@@ -19,9 +19,10 @@ static ORIGIN: AtomicI64 = AtomicI64::new(TimeBase::SYSTEM.origin);
 static TOLERANCE_MS: AtomicU64 = AtomicU64::new(TimeBase::SYSTEM.tolerance_ms);
 static IS_TRUSTED: AtomicBool = AtomicBool::new(true);
 
-/// Cluster time in milliseconds since 1970.
+/// Returns cluster time (the corrected clock) in milliseconds since 1970.
 pub fn wall_ms() -> u64 {
-    // In the reverse order of `set_base`, so that the first tolerance comes with its origin.
+    // Load in the reverse order of the stores in `set_base`, so that the first tolerance is never seen without its
+    // origin.
     let tolerance_ms = TOLERANCE_MS.load(SeqCst);
     TimeBase { origin: ORIGIN.load(SeqCst), tolerance_ms }.wall_ms(read())
 }
@@ -44,7 +45,7 @@ pub fn set_base(base: TimeBase) {
     TOLERANCE_MS.store(base.tolerance_ms, SeqCst);
 }
 
-/// While the clock is not trusted, the store deletes nothing because of its age.
+/// Sets whether the clock is trusted. While it is not, the store deletes nothing based on age.
 pub fn set_trusted(is_trusted: bool) {
     IS_TRUSTED.store(is_trusted, SeqCst);
 }

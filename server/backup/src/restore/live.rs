@@ -34,15 +34,15 @@ use crate::{
     refused,
 };
 
-/// The settings that a dropped or new bucket gets back.
+/// The settings to restore for a bucket that was dropped or is new.
 struct Recreation<'a> {
     bucket: &'a str,
     has_keys: bool,
-    /// Whether the limits are set after the keys are written, which may exceed the quota.
+    /// Whether the limits are set only after the keys are written, because the keys may exceed the quota.
     defers_limits: bool,
     properties: BucketProperties,
     options: OptionChange,
-    /// An operator's limits, and the bucket's own quota with eviction.
+    /// The limits that an operator had set. `quota` is the bucket's own quota and eviction setting.
     limits: Option<Limits>,
     quota: OptionChange,
 }

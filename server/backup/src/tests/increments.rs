@@ -20,7 +20,7 @@ use crate::{
     verify,
 };
 
-/// A cluster with logs, and its first backup.
+/// Returns a cluster with change logs enabled, and a repository with its first backup.
 async fn logged(keys: usize) -> (Model, Repository) {
     let (mut cluster, [repository, _]) = (filled(keys, 5), repositories());
     cluster.has_logs = true;

@@ -17,7 +17,7 @@ use crate::{
     verify,
 };
 
-/// The items of a group are adjacent, so they all fall into one partition.
+/// Returns the address of an item in a group (keys stored together). All items of the group fall into one partition.
 pub(super) fn item(number: usize) -> Address {
     Address::named("plain", Some(b"group"), number.to_string().into())
 }

@@ -36,17 +36,17 @@ pub(super) type Contents = BTreeMap<StoreKey, Vec<(Bytes, u64)>>;
 
 pub(super) struct Model {
     pub(super) nodes: RefCell<Vec<Replica>>,
-    /// The merge of the writes that a majority has acknowledged.
+    /// The merged result of all writes that a majority has acknowledged.
     pub(super) acknowledged: RefCell<Replica>,
     pub(super) down: Cell<Option<usize>>,
     /// All nodes fail after this many more pages.
     pub(super) pages_left: Cell<u64>,
-    /// Records that were sent with their bytes.
+    /// Number of records sent in full.
     pub(super) sent: Cell<usize>,
-    /// Records that the nodes have read.
+    /// Number of records that the nodes have read.
     pub(super) read: Cell<usize>,
     pub(super) has_logs: bool,
-    /// The entries of all nodes' logs. Trimmed ones have no key.
+    /// The entries of all nodes' change logs. Trimmed entries have no key.
     pub(super) log: RefCell<Vec<(usize, Option<StoreKey>)>>,
     pub(super) epoch: u64,
     pub(super) page_records: usize,

@@ -21,7 +21,7 @@ const NOW: u64 = 1_000 * DAY;
 const AHEAD: u64 = NOW + 365 * DAY;
 const BEHIND: u64 = NOW - 365 * DAY;
 
-/// Backups that were made in this order, dated at these hours. Their ids are their indexes.
+/// Builds a timeline of backups, in creation order, that are dated at `hours`. Each backup's id is its index.
 fn timeline(hours: impl IntoIterator<Item = u64>) -> Timeline {
     let dated = |(index, hour): (usize, u64)| {
         let started_ms = hour * HOUR_MS;

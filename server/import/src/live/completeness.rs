@@ -10,11 +10,12 @@ use super::{
     reply::parse,
 };
 
-/// A primary pings its replicas every ten seconds by default, and they give up on it only after a minute.
+/// Maximum time that a replica may go without contact from its primary. By default a primary pings every ten seconds,
+/// but replicas time out only after a minute.
 const SILENT_SECONDS_MAX: u64 = 25;
 
 impl Database {
-    /// Fails if keys are known to be out of reach, and returns warnings if they may be.
+    /// Fails if some keys are known to be unreachable, and returns warnings if some may be.
     pub fn check(&self) -> io::Result<Vec<String>> {
         let mut seed = self.seed.reconnection(None);
         if self.slots.is_empty() {
@@ -28,7 +29,7 @@ impl Database {
         Ok(unowned.into_iter().chain(self.check_migrations(&mut seed)?).collect())
     }
 
-    /// Warns if most keys are gone since the database was opened. Fewer may well have expired.
+    /// Warns if most keys have disappeared since the database was opened. A smaller loss may be ordinary expiry.
     pub fn check_size(&self) -> io::Result<Option<String>> {
         let mut keys = 0;
         for primary in &self.primaries {
@@ -55,7 +56,8 @@ impl Database {
         Ok((!others.is_empty()).then_some(text))
     }
 
-    /// Only the two ends of a migration know of it, and `CLUSTER SLOTS` omits a target that owns no slot yet.
+    /// Checks for slot migrations on every primary. Only a migration's source and target know of it, and `CLUSTER
+    /// SLOTS` omits a target that owns no slot yet.
     fn check_migrations(&self, seed: &mut Connection) -> io::Result<Option<String>> {
         let Ok(nodes) = nodes(seed)? else {
             return Ok(Some("can't check for slots that are being moved; allow this user `cluster|nodes`".into()));
@@ -64,7 +66,7 @@ impl Database {
             check_settled(&primary.server, nodes_of(primary.server.reconnection(None))?)?;
         }
         for server in nodes.lines().filter_map(slotless_primary).map(|address| self.seed.at(&address)) {
-            // It owns nothing, so it need not be reachable.
+            // This server owns no slots, so it need not be reachable.
             check_settled(&server, nodes_of(server.connection()).unwrap_or_default())?;
         }
         Ok(None)

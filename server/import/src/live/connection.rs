@@ -19,16 +19,17 @@ use super::{
     tls,
 };
 
-/// A server that is silent for this long is down; a fork or a slow command stalls it for seconds at most.
+/// A server that does not respond for this long is considered down. A fork or a slow command stalls it for seconds at
+/// most.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An address that has never responded is probably the wrong one, so it is retried only briefly.
+/// Retry period for an address that has never responded. It is short, because such an address is probably wrong.
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 const READ_BYTES: usize = 64 << 10;
 
-/// The errors of a server that will serve again.
+/// Error codes of a server that is only temporarily unavailable.
 const TRANSIENT: [&str; 5] = ["LOADING", "BUSY", "TRYAGAIN", "MASTERDOWN", "CLUSTERDOWN"];
 
 #[derive(Clone)]
@@ -47,7 +48,7 @@ pub(super) struct Connection {
     has_responded: bool,
     /// The run ID of the server process; `None` if the user may not run `INFO`.
     pub(super) run_id: Option<String>,
-    /// Whether another process may have taken its place. That has other cursors, and perhaps fewer keys.
+    /// True if the server may have restarted, which invalidates scan cursors and may lose keys.
     pub(super) has_restarted: bool,
 }
 
@@ -63,7 +64,7 @@ impl Server {
         Ok(Self { host: url.host.clone(), port: url.port, url: Arc::new(url), tls, wait })
     }
 
-    /// Another node of the same cluster. An empty host means the same one.
+    /// Returns another node of the same cluster. An empty host means this server's host.
     pub(super) fn at(&self, (host, port): &(String, u16)) -> Self {
         let host = if host.is_empty() { &self.host } else { host };
         Self { host: host.clone(), port: *port, ..self.clone() }

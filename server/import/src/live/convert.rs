@@ -7,13 +7,14 @@ use dynamo::crdt;
 
 use crate::{Record, Value, json, proxy_value::ProxyValue, readable, sort_key::DIGITS};
 
-/// A larger set or map would refuse every addition.
+/// Maximum encoded size of a set or map. Quorate would reject every addition to a larger one.
 pub(super) const STATE_BYTES_MAX: usize = dynamo::replica::STATE_BYTES_MAX as usize;
 
-/// JavaScript would round larger integers in a map, so they stay strings.
+/// The largest integer that JavaScript represents exactly. Larger integers in a map stay strings.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// The prefixes of session keys in the Redis stores of web frameworks. Django puts its own prefix and a version first.
+/// The prefixes of session keys in the Redis stores of web frameworks. Django is matched separately, because its keys
+/// start with a cache prefix and a version.
 const SESSION_PREFIXES: [&str; 8] = [
     "sess:",
     "session:",
@@ -28,11 +29,11 @@ const DJANGO_SESSION: &str = ":django.contrib.sessions.cache";
 
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// The keys that were read, by their type in Redis.
+    /// Number of keys read, by Redis type.
     pub types: BTreeMap<String, u64>,
-    /// The keys and elements without an equivalent, by category.
+    /// Number of keys and elements that have no Quorate equivalent, by category.
     pub unsupported: BTreeMap<String, u64>,
-    /// The keys that are named like a framework's sessions.
+    /// Number of keys whose names look like web framework sessions.
     pub sessions: u64,
     /// Whether a scan has started over, because its server may have restarted.
     pub has_restarted: bool,
@@ -40,7 +41,7 @@ pub struct Tally {
 
 pub(super) struct Key {
     pub(super) name: Bytes,
-    /// As `TYPE` returns it.
+    /// The key's type, as returned by `TYPE`.
     pub(super) kind: String,
 }
 

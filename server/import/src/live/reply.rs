@@ -8,10 +8,10 @@ use redis::{FromRedisValue, Value};
 
 use crate::VALUE_BYTES_MAX;
 
-/// Stands for a string that no cluster can store. RESP2 has no booleans of its own.
+/// Sentinel for a string that is too large for any Quorate cluster. It is unambiguous, because RESP2 has no booleans.
 const OVERSIZED: Value = Value::Boolean(false);
 
-/// Far more than any status line or error, and than the nesting of `CLUSTER SLOTS`.
+/// Limits on line length and nesting depth, far above what status lines, errors and `CLUSTER SLOTS` need.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const DEPTH_MAX: usize = 8;
 
@@ -29,7 +29,7 @@ pub(super) fn parse<T: FromRedisValue>(reply: Value) -> io::Result<T> {
     }
 }
 
-/// `None` if it is oversized.
+/// Returns the bytes of a string reply, or `None` if it is oversized.
 pub(super) fn string(reply: Value) -> io::Result<Option<Bytes>> {
     match reply {
         Value::BulkString(bytes) => Ok(Some(bytes.into())),

@@ -16,19 +16,20 @@ use super::{
 };
 use crate::{Line, Position, Record, VALUE_BYTES_MAX, exports::now_unix_ms};
 
-/// Keys per batch: enough to hide the round trips. The first batches are smaller, until the size of values is known.
+/// Maximum number of keys per batch: enough to hide the round trips. The first batches are smaller, until the size of
+/// values is known.
 const BATCH_KEYS_MAX: usize = 1_024;
 
-/// The size that a batch aims for. The server buffers as much.
+/// Target size of a batch's replies. The server has to buffer this much.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Elements per page: most collections fit into one.
+/// Number of elements per page. Most collections fit into one page.
 const PAGE_ELEMENTS: u64 = 256;
 
-/// How often a scan starts over because its server has restarted.
+/// Maximum number of times that a scan starts over because its server has restarted.
 const RESTARTS_MAX: usize = 3;
 
-/// The choices that change what is read and stored.
+/// Options that control how Redis values are read and stored.
 #[derive(Clone, Debug, Default)]
 pub struct Conversion {
     pub prefix: String,
@@ -45,15 +46,15 @@ pub struct Scan<'a> {
     pub conversion: &'a Conversion,
     pub position: Position,
     pub tally: Tally,
-    /// Takes each line. An error ends the scan.
+    /// Called with each converted record. An error ends the scan.
     pub emit: &'a mut dyn FnMut(Position, Line) -> io::Result<()>,
 }
 
 struct Reader {
     connection: Connection,
-    /// `PEXPIRETIME` came with Redis 7.0.
+    /// Whether the server supports `PEXPIRETIME` (since Redis 7.0).
     has_expire_time: bool,
-    /// Fields can expire since Redis 7.4 and Valkey 9.
+    /// Whether hash fields can expire (since Redis 7.4 and Valkey 9).
     has_field_ttls: bool,
     reverses_lists: bool,
 }

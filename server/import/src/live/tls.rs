@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{
 
 use super::Url;
 
-/// A port without TLS takes the handshake for the start of a command, and stays silent.
+/// Timeout of the TLS handshake. A plaintext port mistakes the handshake for an incomplete command, and never responds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {

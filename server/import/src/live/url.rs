@@ -29,10 +29,10 @@ pub fn is_url(text: &str) -> bool {
 }
 
 impl Url {
-    /// Errors repeat no part of the text, which may contain a password.
+    /// Parses a URL. Errors never quote it, because it may contain a password.
     pub fn parse(text: &str) -> io::Result<Self> {
         let parts = redis::parse_redis_url(text).ok_or_else(|| io::Error::other("the URL is malformed"))?;
-        // TLS is not the library's job here, so it gets the rest.
+        // This crate handles TLS itself, so the `redis` crate parses a plain `redis://` URL without the query.
         let mut plain = parts.clone();
         plain.set_query(None);
         plain.set_scheme("redis").map_err(|()| io::Error::other("the URL is malformed"))?;

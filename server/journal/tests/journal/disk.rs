@@ -23,7 +23,7 @@ pub(crate) struct SimulatedDisk(Rc<RefCell<State>>);
 #[derive(Debug)]
 pub(crate) struct SimulatedFile {
     disk: SimulatedDisk,
-    /// Its place among the contents. It stays when the file is renamed.
+    /// Index of the file's contents. Like an inode number, it survives a rename.
     number: usize,
 }
 

@@ -54,7 +54,7 @@ fn no_marker_is_written_after_a_failed_flush() {
 
 #[test]
 fn damage_before_a_marker_is_reported() {
-    // In the head of the first record, and in its content.
+    // Corrupt the first record's header, then its content.
     for offset in [1, 25] {
         let (disk, mut journal) = create(0, b"one");
         journal.append(b"two").unwrap();
@@ -66,7 +66,8 @@ fn damage_before_a_marker_is_reported() {
 
 #[test]
 fn a_power_cut_at_any_step_of_a_restart_loses_nothing() {
-    // The marker lies within a sector, or is split at either place between two sectors or two segments.
+    // These lengths put the marker within one sector, or split it at either possible offset across two sectors or
+    // segments.
     for length in [8, 472, 480, 8_152, 8_160] {
         let records = [vec![1; length], vec![2; 700], vec![3; 8]];
         for seed in 0..10 {

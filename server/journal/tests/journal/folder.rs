@@ -9,7 +9,7 @@ use std::{
 
 use journal::{Journal, JournalError, Position, Settings};
 
-/// Two pages for records in each segment.
+/// Settings under which each segment has two pages for records.
 const SETTINGS: Settings = Settings { identity: [7; 16], segment_bytes: 3 * 4_096, segments_max: 3 };
 
 const FIRST: &str = "segment-0000000000000000";
@@ -18,14 +18,14 @@ const SECOND: &str = "segment-0000000000000001";
 /// The offset of the first record, after the segment's header.
 const FIRST_OFFSET: u64 = 4_096;
 
-/// The records after a position, or the error from opening the journal.
+/// Returns the records after a position, or the error from opening the journal.
 fn records(path: &Path, from: Position) -> Result<Vec<Vec<u8>>, JournalError> {
     let mut found = Vec::new();
     Journal::open(path, &SETTINGS, from, |_, record| found.push(record.to_vec()))?;
     Ok(found)
 }
 
-/// Creates a journal with records that were flushed one by one. Returns the positions behind them.
+/// Creates a journal with records that were flushed one by one. Returns their end positions.
 fn create(path: &Path, records: &[&[u8]]) -> Vec<Position> {
     let mut journal = Journal::create(path, &SETTINGS, Position(0)).unwrap();
     records.iter().map(|record| journal.append_durably(record).unwrap()).collect()
@@ -54,7 +54,7 @@ fn damage_before_the_last_flush_is_reported_with_its_place_and_left_as_it_is() {
     let path = folder.path().join("journal");
     let positions = create(&path, &[b"one", b"two", b"three"]);
     let file = path.join(FIRST);
-    // In the head of the second record, and in its content.
+    // Corrupt the second record's header, then its content.
     for place in [1, 25] {
         flip_a_bit(&file, FIRST_OFFSET + positions[0].0 + place);
         let before = fs::read(&file).unwrap();

@@ -19,7 +19,7 @@ const ALL_SEGMENTS_BYTES: u64 = SEGMENTS_MAX as u64 * SEGMENT_BYTES;
 /// page, and a few fill most of a segment.
 const LENGTHS: [usize; 7] = [8, 8, 8, 40, 700, 700, 6_000];
 
-/// Counts how often the schedules hit the cases that they are meant to test.
+/// Counts how often the random runs hit the cases that they are meant to test.
 #[derive(Debug, Default)]
 struct Tally {
     lost: u64,
@@ -30,15 +30,15 @@ struct Tally {
     shrunk: u64,
 }
 
-/// What the owner of the journal knows.
+/// The journal's caller, with a model of what the journal should contain.
 struct Owner {
     seed: u64,
     disk: SimulatedDisk,
     random: Random,
     settings: Settings,
-    /// The records behind `released`, each with the position behind it where that is known.
+    /// The records after `released`, each with its end position if that is known.
     records: Vec<(Option<Position>, Vec<u8>)>,
-    /// How many of them were flushed.
+    /// Number of `records` that were flushed.
     flushed: usize,
     released: Position,
     /// A counter that makes every record unique.

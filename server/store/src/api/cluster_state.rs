@@ -12,8 +12,8 @@ use crate::{
     error::OpenError,
 };
 
-/// A layout's metadata entry is named by this prefix and the epoch in 16 hexadecimal digits, so that the entries sort
-/// by epoch.
+/// A layout is stored in a metadata entry whose name is this prefix and the epoch in 16 hexadecimal digits, so that the
+/// entries sort by epoch.
 const LAYOUT_PREFIX: &str = "layout/";
 const METADATA_ACCEPTOR: &str = "acceptor";
 const METADATA_ACCESS_PENDING: &str = "access-pending";
@@ -22,7 +22,7 @@ const METADATA_WRITER_SALT: &str = "writer-salt";
 const METADATA_WRITERS_CLAIMED: &str = "writers-claimed";
 
 impl Store {
-    /// The newest layout, encoded.
+    /// Returns the newest layout, encoded.
     pub fn layout(&self) -> Result<Vec<u8>, OpenError> {
         match self.directory.metadata_with_prefix(LAYOUT_PREFIX)?.pop() {
             Some((name, content)) => Ok(self.directory.parse_layout(&name, content)?.bytes),
@@ -30,8 +30,8 @@ impl Store {
         }
     }
 
-    /// All stored layouts with their epochs, the oldest first, encoded. There is always one, and the newest is never
-    /// missing.
+    /// Returns all stored layouts, encoded, with their epochs, oldest first. The result always includes the newest
+    /// layout.
     pub fn layouts(&self) -> Result<Vec<(u64, Vec<u8>)>, OpenError> {
         let mut layouts = Vec::new();
         for (name, content) in self.directory.metadata_with_prefix(LAYOUT_PREFIX)? {
@@ -39,8 +39,8 @@ impl Store {
             layouts.push((stored.epoch, stored.bytes));
         }
         let founding = self.directory.metadata_entry(METADATA_LAYOUT)?;
-        // The layout that the directory was created with has a metadata entry of its own, without an epoch. It counts
-        // until the layouts that followed it directly are forgotten.
+        // The directory's initial layout has its own metadata entry, without an epoch. It is included until the layouts
+        // that directly followed it are deleted.
         match (Layout::decode(&founding), layouts.first()) {
             (Ok(layout), None) => layouts.push((layout.epoch, founding)),
             (Ok(layout), Some((first, _))) if layout.epoch + 1 == *first => layouts.insert(0, (layout.epoch, founding)),
@@ -52,9 +52,9 @@ impl Store {
         Ok(layouts)
     }
 
-    /// Stores the layout that was decided for an epoch durably, and when this node received it (milliseconds since
-    /// 1970). Storing the same one again changes nothing; another one for the same epoch is refused, because one of the
-    /// two was never decided.
+    /// Durably stores the layout that was decided for an epoch, with the time at which this node received it
+    /// (milliseconds since 1970). Storing it again has no effect. A different layout for the same epoch is refused,
+    /// because only one can have been decided.
     pub fn put_layout(&self, epoch: u64, layout: &[u8], learned_ms: u64) -> Result<(), OpenError> {
         let name = layout_name(epoch);
         if let Some(content) = self.directory.metadata_if_any(&name)? {

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::store::Store;
 use crate::wal::prefetch::{Prefetcher, Target};
 
-/// How long a refused reader should wait: a slow disk has read a few hundred keys by then.
+/// Retry delay for a rejected read. Even a slow disk reads a few hundred keys in this time.
 const RETRY_AFTER_MS: u32 = 100;
 
 impl Store {
@@ -55,7 +55,7 @@ impl Store {
     }
 }
 
-/// Whether a snapshot that does not wait has left a record unread. The reply is also safe to pass on to the requester.
+/// True if a non-blocking snapshot has deferred this read. The reply is also safe to pass on to the requester.
 pub fn is_deferred(reply: &ReplicaReply) -> bool {
     matches!(reply, ReplicaReply::Failed(failure) if failure.code == ErrorCode::Overloaded)
 }

@@ -5,24 +5,24 @@ use std::time::{Duration, Instant};
 
 use crate::wal::compaction::FileSize;
 
-/// Freeing less than this is not worth a compaction.
+/// Minimum free space in a file that justifies a compaction.
 const FREED_BYTES_MIN: u64 = 4 << 20;
 
-/// The backoff doubles with each attempt up to this, so that a file that is filled and emptied in cycles keeps its
-/// size.
+/// Maximum backoff between compactions. The backoff doubles with each attempt, so that a file that is repeatedly filled
+/// and emptied keeps its size.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// After this long without an attempt, the wait is short again.
+/// The backoff is reset after this long without an attempt.
 const FORGET_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Debug)]
 pub(super) struct Schedule {
     first_wait: Duration,
-    /// The most live data since the last compaction; the maximum if that is unknown.
+    /// Peak size of the live data since the last compaction; `u64::MAX` if unknown.
     peak_bytes: u64,
-    /// Since when a compaction has been worthwhile.
+    /// The time since which a compaction has been worthwhile.
     since: Option<Instant>,
-    /// When the last attempt ended, and the wait that followed from it.
+    /// The end of the last attempt, and the backoff that followed it.
     backoff: Option<(Instant, Duration)>,
 }
 
@@ -35,7 +35,7 @@ impl Schedule {
         Self { first_wait, peak_bytes: u64::MAX, since: None, backoff: None }
     }
 
-    /// Takes note of the file's current size.
+    /// Records the file's current size, and returns whether a compaction is due.
     pub(super) fn is_due(&mut self, size: FileSize, now: Instant) -> bool {
         self.peak_bytes = self.peak_bytes.max(size.live_bytes);
         let released = FileSize { free_bytes: size.free_bytes.min(self.peak_bytes - size.live_bytes), ..size };
@@ -64,7 +64,7 @@ mod tests {
 
     use super::{FileSize, Schedule};
 
-    /// The minutes at which a file of 100 MiB is compacted, given its live MiB at each minute.
+    /// Returns the minutes at which a file of 100 MiB is compacted, given its live MiB at each minute.
     fn compactions(minutes: u64, live: impl Fn(u64) -> u64) -> Vec<u64> {
         let (start, mut schedule) = (Instant::now(), Schedule::new(Duration::from_secs(60)));
         let is_compacted = |minute: &u64| {

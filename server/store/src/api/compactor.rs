@@ -18,7 +18,7 @@ use crate::wal::compaction::{Control, DataFile};
 /// How often the sizes of the files are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most live data that [`CompactionScope::Quick`] copies in total: a few seconds of work.
+/// Maximum amount of live data that [`CompactionScope::Quick`] copies in total: a few seconds of work.
 const QUICK_BYTES_MAX: u64 = 256 << 20;
 
 /// Shrinks the data files of a store while it serves.
@@ -32,7 +32,7 @@ pub struct Compactor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionScope {
     All,
-    /// Those that are mostly free and have little to copy.
+    /// Only files that are mostly free space and have little live data to copy.
     Quick,
 }
 
@@ -43,9 +43,9 @@ pub struct CompactionStatus {
     pub id: u64,
     pub is_running: bool,
     pub copied_bytes: u64,
-    /// An estimate of what there is to copy.
+    /// Estimated number of bytes to copy.
     pub total_bytes: u64,
-    /// By how much the files have shrunk together.
+    /// Total number of bytes by which the files have shrunk.
     pub freed_bytes: u64,
     /// Why files were not compacted, one message for each.
     pub errors: Vec<String>,
@@ -90,7 +90,7 @@ impl Compactor {
         self.shared.status(&self.shared.lock())
     }
 
-    /// The same once it has ended, or after the timeout.
+    /// Waits until the latest request has finished or the timeout has passed, and returns its status.
     pub fn wait(&self, timeout: Duration) -> CompactionStatus {
         let waited =
             self.shared.changed.wait_timeout_while(self.shared.lock(), timeout, |state| state.status.is_running);

@@ -9,8 +9,9 @@ use crate::{
 };
 
 impl Store {
-    /// Selects the buckets whose records checkpoints and compactions compress, once the directory has format 7. Until the
-    /// first call, those that have compressed records stay selected. Does not block.
+    /// Sets the buckets whose records are compressed when checkpoints (memtable flushes) and compactions write them. It
+    /// takes effect once the data directory has format 7. Until the first call, buckets that already have compressed
+    /// records stay selected. Does not block.
     pub fn set_compressed_buckets(&self, names: BTreeSet<String>) {
         let names = Arc::new(names);
         for shard in self.shards() {
@@ -18,8 +19,8 @@ impl Store {
         }
     }
 
-    /// The plain and the stored bytes of a bucket's records; `None` if none of them is compressed. Records that await
-    /// their checkpoint count as plain. Reads two metadata entries of each shard.
+    /// Returns the uncompressed and the stored size of a bucket's records; `None` if none is compressed. Records that
+    /// await their checkpoint count as uncompressed. Reads two metadata entries per shard.
     pub fn compression(&self, bucket: &str) -> Option<(u64, u64)> {
         let (mut plain_bytes, mut saved_bytes) = (0, 0);
         for shard in self.shards() {

@@ -25,14 +25,16 @@ use crate::{
 /// The unit of a file's allocated blocks, whatever the block size of its file system.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Disk usage in bytes. The fields add up to the size of the files, excluding the ballast file.
+/// Disk usage in bytes. The fields add up to the size of the files, excluding the ballast file (reserved emergency
+/// space).
 #[derive(Clone, Debug, Default)]
 pub struct DiskContents {
     /// Records that have a value, which may have expired.
     pub data: u64,
     /// Records without a value. They count as data while the store recounts them after an upgrade.
     pub tombstones: u64,
-    /// The indexes of groups, buckets and expiry times, the Merkle trees, and the other tables that describe records.
+    /// The indexes of key groups, buckets and expiry times, the Merkle trees, and the other tables that describe
+    /// records.
     pub indexes: u64,
     /// The logs of change feeds.
     pub logs: u64,
@@ -40,7 +42,7 @@ pub struct DiskContents {
     pub journals: u64,
     /// Free and partly filled pages, and reserved space.
     pub unused: u64,
-    /// Buckets have no data while the store recounts them after an upgrade.
+    /// Usage per bucket. It shows no data while the store recomputes bucket sizes after an upgrade.
     pub buckets: BTreeMap<String, BucketContents>,
 }
 
@@ -49,12 +51,12 @@ pub struct BucketContents {
     pub data: u64,
     pub tombstones: u64,
     pub log: u64,
-    /// The retention of the log.
+    /// Retention time of the bucket's change log.
     pub feed_ms: u64,
 }
 
 impl Store {
-    /// May block. A shard that can't be read counts as unused space.
+    /// Returns the breakdown. May block. A shard that can't be read counts as unused space.
     pub fn disk_contents(&self) -> DiskContents {
         let mut contents = DiskContents::default();
         for shard in self.shards() {

@@ -13,14 +13,14 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// Bytes of the pages in use, and of the writes that await a checkpoint.
+    /// Bytes of the pages in use, and of the writes that await a checkpoint (a memtable flush).
     pub used_bytes: u64,
-    /// Bytes that may be in use: the size limit, or what the disk has.
+    /// Maximum usable bytes: the configured size limit, or the space that the disk offers.
     pub capacity_bytes: u64,
 }
 
 impl Store {
-    /// The sum over all shards. A shard that can't be read counts as having no space.
+    /// Returns the usage summed over all shards. A shard that can't be read counts as having no space.
     pub fn disk_usage(&self) -> DiskUsage {
         let shards = self.shards().filter_map(|shard| usage_of(shard, self.identity().shards));
         shards.fold(DiskUsage::default(), |sum, shard| DiskUsage {
@@ -29,8 +29,8 @@ impl Store {
         })
     }
 
-    /// How many bytes the records of a bucket take here. `None` while they are being counted, which happens once after
-    /// an upgrade, and if that can't be read.
+    /// Returns the size of a bucket's records on this node. `None` if it can't be read, or during the recount that
+    /// follows an upgrade once.
     pub fn bucket_bytes(&self, bucket: &str) -> Option<u64> {
         let name = bucket_metadata_name(bucket.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
@@ -42,13 +42,14 @@ impl Store {
         Some(CacheSize { entry_bytes, tombstone_bytes: self.bucket_bytes(bucket)?.saturating_sub(entry_bytes) })
     }
 
-    /// The same for eviction, which can't wait for a count: meanwhile, tombstones count as entries.
+    /// Like [`Self::bucket_size`], for eviction, which can't wait for a recount. Until the recount is done, tombstones
+    /// count as entries.
     pub fn cache_size(&self, bucket: &str) -> CacheSize {
         let undivided = || CacheSize { entry_bytes: self.bucket_bytes(bucket).unwrap_or(0), tombstone_bytes: 0 };
         self.bucket_size(bucket).unwrap_or_else(undivided)
     }
 
-    /// [`Self::bucket_bytes`] for all buckets whose names begin alike.
+    /// Sums [`Self::bucket_bytes`] over all buckets whose names start with `beginning`.
     pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
         let name = bucket_metadata_name(beginning.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes_from(&name)).sum()
@@ -57,7 +58,7 @@ impl Store {
 
 fn usage_of(shard: &Shard, shards: u8) -> Option<DiskUsage> {
     let tables = shard.tables.for_reading();
-    // With a size limit, LMDB's map ends there.
+    // If there is a size limit, it is the size of LMDB's memory map.
     let budget = tables.env.info().map_size as u64;
     let space = Space::new(Arc::clone(&tables.file), Some(budget), shards);
     let usage = space.measure(&*tables).ok()?.with_pending(shard.tables.overlays.bytes());

@@ -23,15 +23,17 @@ use crate::{
     wal::read_view::ReadError,
 };
 
-/// A page ends after examining this many entries, however few of them match. That takes a few milliseconds.
+/// Maximum number of log entries examined per page, however few of them match. That takes a few milliseconds.
 const EXAMINED_MAX: usize = 4 * PAGE_ENTRIES_MAX as usize;
 
-/// The head of a log, and that of [`ALL_BUCKETS`] after the same commit, if that is another log and is enabled.
+/// The head (bounds and totals) of a shard's log, and the head of the [`ALL_BUCKETS`] log as of the same commit, if
+/// that is a different log and is enabled.
 type ShardHeads = (Head, Option<Head>);
 
 impl Store {
-    /// Selects the logs to keep, by bucket or [`ALL_BUCKETS`]. Until the first call, the stored ones continue. They
-    /// stay off until the directory has format 7, because older releases write without logging. Does not block.
+    /// Sets the logs to keep and their retention times, by bucket or [`ALL_BUCKETS`]. Until the first call, existing
+    /// logs stay enabled. Logging stays off until the data directory has format 7, because older releases write without
+    /// logging. Does not block.
     pub fn set_feeds(&self, retentions_ms: BTreeMap<String, u64>) {
         let retentions_ms = Arc::new(retentions_ms);
         for shard in self.shards() {
@@ -51,18 +53,19 @@ impl Store {
         self.shards().map(|shard| shard.feed_logs.heads().values().map(|head| head.bytes).sum::<u64>()).sum()
     }
 
-    /// Notifies of every change of a log.
+    /// Returns a receiver that is notified whenever a log changes.
     pub fn feed_changes(&self) -> watch::Receiver<()> {
         self.feed_changed.subscribe()
     }
 
-    /// The entries and positions of a page. It includes every change that was acknowledged before the call.
+    /// Reads one page of log entries and their positions. The log includes every change that was acknowledged before
+    /// the call.
     pub fn read_feed(&self, request: &Request) -> Result<Page, Failure> {
         let (name, heads) = self.feed_heads(&request.bucket)?;
         let end: Vec<_> = heads.iter().map(|(head, _)| head.bounds.last).collect();
         let mut after = request.after.clone();
         after.resize(end.len(), Default::default());
-        // The logs of the other shards have nothing for this segment.
+        // Skip the logs of shards that have no partitions in the requested segment of the key space.
         let partitions = request.segment.partitions(PARTITION_BITS_MAX);
         let [first, last] =
             [partitions.start, partitions.end - 1].map(|at| self.shard_of(&first_key(at, PARTITION_BITS_MAX)));

@@ -32,13 +32,15 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// Entries that are read in one chunk: about a millisecond's worth.
+/// Number of index entries read per chunk: about a millisecond of work.
 const CHUNK_ENTRIES: usize = 2_048;
 
-/// Skipping this many dead entries or records of other buckets costs about as much as a call.
+/// Number of dead entries, or records of other buckets, that a listing may skip before it requests index maintenance.
+/// Skipping this many costs about as much as one call.
 const SKIPPED_MAX: usize = 16;
 
-/// With more tombstones per entry, scanning a cache bucket's records for its entries costs more than evicting them.
+/// Tombstones per live entry above which a cache bucket needs an index: scanning for its entries would cost more than
+/// evicting them.
 const TOMBSTONES_PER_ENTRY_MAX: usize = 8;
 
 /// Entries are pruned this long after they expire, so that a reader with a slightly older clock can still use the index.
@@ -49,9 +51,9 @@ const PRUNE_AFTER_MS: u64 = 1_000;
 pub struct GroupWalk {
     selection: Selection,
     source: Source,
-    /// The index entries and records that it has read.
+    /// Number of index entries and records read so far.
     pub visited: usize,
-    /// The keys of the damaged records among them.
+    /// The keys of the damaged records that were found.
     pub unreadable: Vec<StoreKey>,
 }
 
@@ -65,7 +67,8 @@ enum Source {
 struct IndexWalk {
     /// The key at which the next chunk begins; empty at first.
     from: Vec<u8>,
-    /// The last sort key that was cut. Entries with the same beginning are in no order, so all must be read.
+    /// The last sort key that the index had truncated. Entries with the same truncated key are unordered, so all of
+    /// them must be read.
     tie: Vec<u8>,
     /// The first and the last entry that can be pruned, and their number.
     expired: ([Vec<u8>; 2], usize),

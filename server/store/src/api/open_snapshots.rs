@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// There are about as many open snapshots as threads, so a list is enough.
+/// The open snapshots. There are about as many as threads, so a list is enough.
 #[derive(Debug, Default)]
 pub(super) struct OpenSnapshots {
     state: Mutex<State>,

@@ -23,10 +23,10 @@ use crate::{
 };
 
 impl Store {
-    /// Makes the rows follow the ring, durably, for the node with index `me` ([`dynamo::replica::Adoption`]): creates
-    /// rows for partitions that the node is about to receive, and splits all rows after the number of partitions was
-    /// doubled. To be called before serving and for every new layout; writes nothing if no row has to change. Returns
-    /// the state of all partitions. Blocks.
+    /// Durably updates the rows to match the ring, for the node with index `me` ([`dynamo::replica::Adoption`]):
+    /// creates rows for partitions that the node is about to receive, and splits all rows after the number of
+    /// partitions was doubled. To be called before serving and for every new layout; writes nothing if no row has to
+    /// change. Returns the state of all partitions. Blocks.
     pub fn adopt(&self, ring: &Ring, me: NodeIndex) -> Result<Vec<PartitionStatus>, Failure> {
         let count = self.identity().shards;
         self.adjust_rows(|number| {

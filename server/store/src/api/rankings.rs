@@ -13,8 +13,8 @@ use super::store::Store;
 use crate::index::ranking::Ranked;
 
 impl Store {
-    /// Lists a group by score. `record` is the stored one of the member at the query's start, which must not count as
-    /// ahead of itself. The list is as of some clock in `during`, which ends now.
+    /// Lists a group's members by score. `record` is the stored record of the member at which the query starts, so that
+    /// this member is not ranked ahead of itself. The result is valid as of some time in `during`, which ends now.
     pub fn rank(&self, query: &Query, record: Option<&Record>, during: RangeInclusive<u64>) -> Result<Ranked, Failure> {
         let key = query.any_address().store_key;
         let shard = self.shard(self.shard_of(&key));
@@ -28,7 +28,7 @@ impl Store {
         Ok(ranked)
     }
 
-    /// The memory that rankings take.
+    /// Returns the memory used by rankings, in bytes.
     pub fn ranking_bytes(&self) -> usize {
         self.shard(0).rankings.bytes()
     }

@@ -24,7 +24,8 @@ impl Store {
     }
 }
 
-/// Ids are distributed evenly, so records at equal distances are as good as random ones.
+/// Estimates the size of a shard's records. Keys are uniformly distributed hashes, so evenly spaced samples are as good
+/// as random ones.
 fn record_bytes(shard: &Shard, shards: u8) -> Option<u64> {
     let (count, view) = (shard.forest().records(), shard.tables.view().ok()?);
     let (first, last) = (first_key_of(shard.number, shards), last_key_of(shard.number, shards));

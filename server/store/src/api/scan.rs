@@ -17,7 +17,7 @@ use crate::{
     shard::state::Shard,
 };
 
-/// How often a scan checks the time.
+/// Number of records that a scan reads between checks of its time limit.
 const RECORDS_PER_CLOCK_CHECK: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct VisitedChunk {
     pub next: Option<StoreKey>,
 }
 
-/// The scan met a damaged page: the records after `after` can't be listed. The shard counts as damaged from then on.
+/// The scan hit a damaged page, so the records after `after` can't be listed. The shard is marked as damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "cannot read the store after {after:?} ({what}); the scan cannot continue here, but other replicas hold the \
@@ -49,13 +49,13 @@ pub struct ScanError {
 }
 
 impl Snapshot<'_> {
-    /// The next records of the partition with this prefix, after `after` or from its beginning. With 0 bits, of the
-    /// whole store. Includes everything that was committed before the call.
+    /// Returns the next chunk of the partition with this hash prefix, after `after` or from its beginning. If `bits` is
+    /// 0, it scans the whole store. Includes everything that was committed before the call.
     pub fn scan(&self, prefix: u32, bits: u8, after: Option<StoreKey>) -> Result<ScanChunk, ScanError> {
         self.scan_bytes(prefix, bits, after, SCAN_BYTES_MAX)
     }
 
-    /// The same with at most `bytes_max` bytes, unless the first record alone is longer.
+    /// Like [`Self::scan`], but returns at most `bytes_max` bytes, unless the first record alone is longer.
     pub(super) fn scan_bytes(
         &self,
         prefix: u32,

@@ -18,10 +18,10 @@ use crate::{
 };
 
 impl Store {
-    /// Reads all records in the on-disk tables and reports what is wrong. The tables then include every earlier commit,
-    /// unless there is no space for it. It takes one snapshot per partition, so that none is held for long. A shard
-    /// that has lost records or can't be listed counts as damaged from then on: it accepts no writes, and missing keys
-    /// count as unreadable there. Damaged records alone do not make their shard damaged, because their keys are known.
+    /// Verifies all records in the on-disk tables and reports any problems. Earlier commits are first written to the
+    /// tables, if there is space. It takes one snapshot per partition, so that none is held for long. A shard that has
+    /// lost records or can't be listed is marked as damaged: it then rejects writes, and reports missing keys as
+    /// unreadable. Corrupt records alone do not mark their shard as damaged, because their keys are known.
     pub fn verify(&self) -> ScrubReport {
         let mut report = ScrubReport::default();
         for shard in self.shards() {
@@ -31,9 +31,9 @@ impl Store {
         report
     }
 
-    /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are
-    /// sound; a shard where they are not counts as damaged from then on. A damaged copy of a dictionary is reported too,
-    /// but is replaced instead.
+    /// Checks the LMDB pages that partition scrubs do not read, and that no page is referenced twice. Returns whether
+    /// they are intact; otherwise the affected shard is marked as damaged. A damaged copy of a compression dictionary
+    /// is reported too, but is replaced without marking the shard.
     pub fn audit_pages(&self) -> bool {
         let mut is_sound = true;
         for shard in self.shards() {
@@ -46,8 +46,9 @@ impl Store {
         is_sound
     }
 
-    /// Has the writers compare all indexes with the records, and correct them. They do so only in the time that
-    /// [`Self::continue_index_scrub`] gives them. The expiry index is scrubbed with the partitions instead.
+    /// Asks the shards' writer threads to compare all indexes with the records, and correct them. They do so only in
+    /// the time that [`Self::continue_index_scrub`] gives them. The expiry index is scrubbed with the partitions
+    /// instead.
     pub fn scrub_indexes(&self) {
         self.shards().for_each(|shard| shard.request(crate::index::jobs::Job::scrub()));
     }
@@ -62,8 +63,8 @@ impl Store {
         &self.scrub_progress
     }
 
-    /// Makes the current pass's next step in a partition, and saves the cursor. A pass must visit partitions in order.
-    /// Those before the cursor take one empty step.
+    /// Runs the next step of the current scrub pass in a partition, and saves the cursor. A pass must visit partitions
+    /// in order. For a partition before the cursor, the only step is an empty one.
     pub fn continue_scrub(&self, prefix: u32, bits: u8) -> Result<ScrubStep, ScanError> {
         let (cursor, end) = (self.scrub_progress.cursor(), last_key(prefix, bits));
         if cursor.is_some_and(|cursor| cursor >= end) {

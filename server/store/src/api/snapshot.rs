@@ -28,16 +28,16 @@ use crate::{
 pub struct Snapshot<'s> {
     pub(super) store: &'s Store,
     open: Vec<Option<View<'s, Tables>>>,
-    /// Its number among the readers, once it has more than the cache to read.
+    /// The snapshot's number in the list of open snapshots. It is registered only once a read misses the record cache.
     registration: Option<u64>,
-    /// How many reads found their record in the cache, and how many did not.
+    /// Numbers of record cache hits and misses.
     cached: (u64, u64),
-    /// Whether it looks up records while the store is cold.
+    /// Whether lookups may block on the disk.
     may_wait: bool,
     noter: Option<ReadRecorder>,
 }
 
-/// What was found under a key.
+/// The result of looking up a key.
 enum Lookup {
     Absent,
     Record(Bytes),
@@ -46,7 +46,8 @@ enum Lookup {
     Digest(u128),
     Corrupt,
     Failed(Failure),
-    /// The answer from the hints. They are no record of this node, so no partition row decides who may read them.
+    /// A reply from the hint store. Hints are not this node's own records, so partition ownership is not checked for
+    /// them.
     Hints(ReplicaReply),
 }
 

@@ -24,15 +24,15 @@ pub struct StoreStatus {
     pub oldest_snapshot: Duration,
     /// Reads that found their record in the cache, since the store was opened.
     pub cache_hits: u64,
-    /// Reads that had to search for it.
+    /// Reads that missed the cache.
     pub cache_misses: u64,
     /// Bytes of the cached records.
     pub cache_bytes: u64,
     /// The free space of the file system, which journals, hints and other programs use too.
     pub disk_free_bytes: u64,
-    /// Ample also if the data files have enough free pages to make up for the disk.
+    /// The disk's free space level. It also counts as ample if free pages in the data files make up for a low disk.
     pub disk_level: SpaceLevel,
-    /// The level of the free space alone.
+    /// The file system's free space level, ignoring free pages in the data files.
     pub free_space_level: SpaceLevel,
     pub inode_level: SpaceLevel,
 }
@@ -42,17 +42,17 @@ pub struct ShardStatus {
     pub health: Health,
     pub pressure: Pressure,
     pub space_level: SpaceLevel,
-    /// How full it is. It refuses values at [`dynamo::replica::SOFT_PERCENT`].
+    /// Percentage of the shard's capacity in use. It rejects new values from [`dynamo::replica::SOFT_PERCENT`] on.
     pub used_percent: u64,
     /// Records, tombstones included.
     pub records: u64,
-    /// Partitions that have a row here.
+    /// Number of partitions for which the shard has metadata.
     pub partitions: usize,
     /// Bytes of the pages in use at the last write.
     pub live_bytes: u64,
     /// Bytes that the shard may use, as of the last write.
     pub capacity_bytes: u64,
-    /// Bytes that its file takes on disk, including free pages and reserved space.
+    /// Bytes that the shard's file takes on disk, including free pages and reserved space.
     pub disk_bytes: u64,
     /// Writes in the queue.
     pub waiting_writes: usize,

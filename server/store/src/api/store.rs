@@ -41,7 +41,8 @@ use crate::{
     },
 };
 
-/// The table of recent reads takes at most this fraction of the record cache's memory, in addition to it.
+/// The table that tracks recent reads for eviction gets its own memory: at most the record cache's size divided by
+/// this.
 const RECENT_READS_DIVISOR: u64 = 4;
 
 pub struct Store {
@@ -62,7 +63,7 @@ pub struct Store {
     pub(super) directory: Directory,
 }
 
-/// How often records were found in the cache, since the store was opened.
+/// Record cache hits and misses since the store was opened.
 #[derive(Debug, Default)]
 pub(super) struct CacheCounts {
     pub(super) hits: AtomicU64,
@@ -211,7 +212,8 @@ impl Store {
         self.submit_for(shard, completions, submissions, Flow::default())
     }
 
-    /// The same for a client. Clients take turns, and those with few writes in flight go first.
+    /// Like [`Self::submit`], for writes from a client connection. Clients take turns, and those with few writes in
+    /// flight go first.
     pub fn submit_for(
         &self,
         shard: usize,

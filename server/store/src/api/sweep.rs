@@ -28,17 +28,17 @@ use crate::{
     wal::read_view::ReadError,
 };
 
-/// How often a sweep checks the time.
+/// Number of records that a sweep reads between checks of its time limit.
 const RECORDS_PER_CLOCK_CHECK: usize = 64;
 
-/// Skipping deleted entries brings the next checkpoint forward. No client waits for a sweep, so its skips are divided
-/// by this before they are counted with those of listings.
+/// Divisor for the deleted index entries that a sweep skips. Skipped entries trigger an early checkpoint (memtable
+/// flush). No client waits for a sweep, so its skips count for less than those of listings.
 const SKIP_DISCOUNT: u64 = 16;
 
 /// One page of a partition's dead records.
 #[derive(Debug, Default)]
 pub struct SweepPage {
-    /// In key order.
+    /// The dead records, in key order.
     pub candidates: Vec<Candidate>,
     /// The key after which the next page begins; `None` at the end of the partition.
     pub next: Option<StoreKey>,
@@ -53,8 +53,8 @@ struct Scan<'s> {
 }
 
 impl Store {
-    /// The next records of a partition that `filter` selects. Reads only those that the expiry index nominates, as far
-    /// as that is built.
+    /// Returns the next records of a partition that `filter` selects. Where the expiry index is built, it reads only
+    /// the records that the index lists as due.
     pub fn sweep(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<SweepPage, Failure> {
         // No key is all zeros.
         let before = view.prefix.checked_sub(1).map_or(first_key(0, 0), |prefix| last_key(prefix, view.bits));
@@ -106,7 +106,7 @@ impl Scan<'_> {
         Ok(page.last)
     }
 
-    /// The same for all records.
+    /// Sweeps a key range by reading all of its records, without the expiry index.
     fn walk(&mut self, first: StoreKey, last: StoreKey) -> Result<StoreKey, ReadError> {
         let (shard, mut reached) = (self.shard, Ok(last));
         shard.tables.pages()?.walk(RECORDS, Some(&first.0), &mut |key, bytes| {

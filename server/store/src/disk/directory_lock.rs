@@ -47,7 +47,7 @@ impl Lock {
             }
         }
         let text = format!("{} (boot {})\n", process::id(), boot_id());
-        // Overwritten and then cut, because a full disk has no space for a file that was emptied first.
+        // Overwritten and then truncated, because a full disk has no space for a file that was emptied first.
         file.rewind()
             .and_then(|()| file.write_all(text.as_bytes()))
             .and_then(|()| file.set_len(text.len() as u64))
@@ -56,7 +56,7 @@ impl Lock {
     }
 }
 
-/// Shows whether the process number in a lock file can still be valid: numbers start again at every boot.
+/// Returns the boot ID, which shows whether the PID in a lock file can still be valid: PIDs start over at every boot.
 fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .map_or_else(|_| "unknown".to_owned(), |text| text.trim().to_owned())

@@ -11,15 +11,17 @@ use crate::error::{OpenError, PageError};
 
 const OVERLAY: u64 = 0x794c_7630;
 
-/// The free space below which a disk is low, and full. These are absolute, because a large disk that is mostly used
-/// still has plenty of space. The second exceeds the ballast, so that releasing it does not hide a full disk.
+/// Free space thresholds below which a disk counts as low and as full. They are absolute, because a large disk that is
+/// mostly used still has plenty of space. The second exceeds the size of the ballast (a file of reserved space), so
+/// that deleting the ballast does not hide a full disk.
 const FREE_BYTES_MIN: (u64, u64) = (2 << 30, 64 << 20);
 
-/// The same for inodes: busy journals create hundreds of segments, and a compaction a few files.
+/// Free inode thresholds for low and full. Busy journals create hundreds of segment files, and a compaction a few
+/// files.
 const FREE_INODES_MIN: (u64, u64) = (1_024, 16);
 
 /// File systems on which LMDB must not be used (its documentation excludes remote ones, because their locks and maps
-/// are not coherent) or on which a mapped file may change under its reader (a copy-up of an overlay).
+/// are not coherent) or on which a mapped file may change under its reader (a copy-up in overlayfs).
 const UNSAFE: &[(u64, &str)] = &[
     (0x6969, "NFS"),
     (0x517b, "SMB"),
@@ -63,7 +65,7 @@ pub(crate) fn overwrites_in_place(directory: &Path) -> bool {
     rustix::fs::statfs(directory).is_ok_and(|found| IN_PLACE.contains(&u64::from(found.f_type as u32)))
 }
 
-/// The same for an open file, for which its file system may make an exception.
+/// Like `overwrites_in_place`, for an open file, which its file system may exempt from copy-on-write.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_overwritten_in_place(file: &File) -> bool {
     let is_usual = rustix::fs::fstatfs(file).is_ok_and(|found| IN_PLACE.contains(&u64::from(found.f_type as u32)));

@@ -53,7 +53,8 @@ impl SharedHealth {
         self.marker.as_ref().is_some_and(|marker| marker.exists())
     }
 
-    /// To be called when the damage that an earlier process found is gone. If that fails, the next start checks again.
+    /// Deletes the marker file once the damage that an earlier process found is repaired. If the deletion fails, the
+    /// next start checks again.
     pub(crate) fn unmark(&self) {
         if let Some(marker) = &self.marker {
             let _ = fs::remove_file(marker);
@@ -64,7 +65,7 @@ impl SharedHealth {
         self.level.load(Ordering::Acquire) == SOUND
     }
 
-    /// Whether missing records may have been lost.
+    /// True if records may have been lost, so that a missing key is not proof of absence.
     pub(crate) fn is_damaged(&self) -> bool {
         self.level.load(Ordering::Acquire) == DAMAGED
     }

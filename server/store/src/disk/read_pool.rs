@@ -10,8 +10,8 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// At two milliseconds per read, this many threads reach the 16,000 IOPS of a large cloud volume. Each holds at most
-/// one of LMDB's reader slots.
+/// Maximum number of threads. At two milliseconds per read, they reach the 16,000 IOPS of a large cloud volume. Each
+/// holds at most one of LMDB's reader slots.
 pub(crate) const THREADS_MAX: usize = 32;
 
 type Work = Arc<dyn Fn(usize) + Send + Sync>;
@@ -27,7 +27,8 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Batches take turns, one step each, so that a short one does not wait for the end of a long one.
+    /// The queued batches. They are served round-robin, one step each, so that a short batch does not wait for a long
+    /// one.
     batches: VecDeque<(Work, Range<usize>)>,
     queued_steps: usize,
     threads: Vec<JoinHandle<()>>,

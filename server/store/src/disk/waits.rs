@@ -8,14 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A faster read can't have waited for the disk, so the kernel's counters are not checked. A slower one may only have
-/// waited for a CPU.
+/// Minimum duration of a read that may have waited for the disk. The kernel's counters are checked only for slower
+/// reads, to distinguish that from waiting for a CPU.
 const SLOW: Duration = Duration::from_micros(20);
 
 /// Tracks whether reads of one kind are *cold*: from the first wait for the disk until many in a row have not waited.
 #[derive(Debug)]
 pub struct DiskWaits {
-    /// How many more probes must find their pages in memory.
+    /// Number of consecutive non-blocking probes still needed before reads count as warm.
     probes_left: AtomicU32,
     warm_after: u32,
 }
@@ -30,8 +30,8 @@ impl DiskWaits {
         self.probes_left.load(Relaxed) > 0
     }
 
-    /// Runs a read and notes if it waits. Returns its result, and whether it waited. A read that does not wait proves
-    /// nothing, because its pages may have been prefetched.
+    /// Runs a read and records if it waits for the disk. Returns its result, and whether it waited. A read that does
+    /// not wait proves nothing, because its pages may have been prefetched.
     pub fn observe<R>(&self, read: impl FnOnce() -> R) -> (R, bool) {
         let (result, has_waited) = detect_wait(read);
         if has_waited {
@@ -40,7 +40,7 @@ impl DiskWaits {
         (result, has_waited)
     }
 
-    /// Runs a read that nothing was prefetched for, and notes whether or not it waits.
+    /// Runs a read whose pages were not prefetched, and records the outcome whether or not it waits.
     pub fn probe<R>(&self, read: impl FnOnce() -> R) -> R {
         let (result, has_waited) = self.observe(read);
         if !has_waited {

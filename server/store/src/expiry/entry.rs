@@ -19,21 +19,22 @@ use dynamo::{
 
 use crate::{format::key::Key, lmdb::schema::EXPIRY};
 
-/// The slot into which a long backlog is merged. It is the last, so a sweep misses no entry that moves meanwhile.
+/// The slot into which a long backlog of overdue entries is merged. It sorts last, so a running sweep misses no entry
+/// that is moved there.
 pub(crate) const OVERDUE: u32 = u32::MAX;
 
 /// The kind of an entry. Kinds are stored separately, so that a sweep for expired values never scans tombstones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Tombstone,
-    /// A value that is due after its last write.
+    /// A value whose due time is later than its last write, as with a TTL.
     Expiring,
-    /// A value that may be hidden or has pins (entries that remember retried writes), or a strong key with an open
-    /// Paxos promise.
+    /// A value that may be hidden or has pins (deduplication entries for retried writes), or a strongly consistent key
+    /// with an open Paxos promise.
     Other,
 }
 
-/// The key of an entry, and ordered like it.
+/// The decoded key of an entry. It sorts like the encoded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Location {
     pub(crate) kind: Kind,
@@ -45,7 +46,7 @@ pub(crate) struct Location {
 pub(crate) struct Entry {
     pub(crate) location: Location,
     due: u64,
-    /// A [`flag`] for each purpose that may select the record.
+    /// A [`flag`] for each kind of sweep that may select the record.
     purposes: u8,
 }
 
@@ -60,7 +61,8 @@ impl Kind {
         }
     }
 
-    /// Without a grace period, writes of any time are due, but future expiries are not.
+    /// Returns the latest due time that a sweep selects for this kind. Without a grace period, writes of any time are
+    /// due, but future expiries are not.
     pub(crate) fn due_until(self, horizon: Horizon) -> u64 {
         if self == Self::Expiring { horizon.expired } else { horizon.latest() }
     }

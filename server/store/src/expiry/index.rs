@@ -34,11 +34,12 @@ use crate::{
     },
 };
 
-/// Below and above the keys of all records.
+/// Sentinel keys that sort below and above the keys of all records.
 pub(crate) const NO_KEYS: StoreKey = StoreKey([0; 32]);
 pub(crate) const ALL_KEYS: StoreKey = StoreKey([u8::MAX; 32]);
 
-/// The most queued corrections (about 2 MiB). Further ones are dropped, and a later sweep or scrub finds them again.
+/// Maximum number of queued corrections to index entries (about 2 MiB). Further ones are dropped, and a later scrub or
+/// sweep (a search for due records) finds them again.
 pub(crate) const CORRECTIONS_MAX: usize = 16_384;
 
 const METADATA_NAME: &str = "expiry";
@@ -46,25 +47,25 @@ const METADATA_NAME: &str = "expiry";
 /// The state that a shard's writer shares with the sweeps that read the index.
 #[derive(Default)]
 pub(crate) struct ExpiryIndex {
-    /// `None` while there is no index, or an outdated one. Writes do not maintain it then.
+    /// The index header; `None` while the index is missing or outdated, in which case writes do not maintain it.
     header: Mutex<Option<Header>>,
     corrections: Mutex<Vec<Correction>>,
-    /// Asks the writer to merge the slots before this one.
+    /// Asks the writer to merge the time slots before this one into the overdue slot.
     pub(crate) merge_before: AtomicU32,
-    /// The entries and the records that sweeps have read.
+    /// Numbers of index entries and of records that sweeps have read.
     #[cfg(test)]
     pub(crate) reads: Mutex<(usize, usize)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// The records up to this key have their entries. Sweeps walk the others.
+    /// Records up to this key are indexed. Sweeps scan the remaining records directly.
     pub(crate) covered: StoreKey,
-    /// Entries of earlier slots may have moved to the overdue one.
+    /// Entries of slots before this one may have been moved to the overdue slot.
     pub(crate) merged_before: u32,
 }
 
-/// Replaces an entry, unless its record has changed since it was judged.
+/// Replaces an entry, unless its record has changed since the entry was checked.
 pub(crate) struct Correction {
     obsolete: Location,
     entry: Option<Entry>,

@@ -17,19 +17,20 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// A page ends after this many entries of one slot, even if none was due.
+/// Maximum number of entries read from one slot per page of results, even if none is due.
 const SLOT_ENTRIES_MAX: usize = 16 * PAGE_RECORDS_MAX;
 
-/// Every slot costs each page a seek or two, so a longer backlog (over two hours) is merged into one slot.
+/// Maximum number of due slots (over two hours' worth) before the backlog is merged into one slot. Each slot costs one
+/// or two seeks per page of results.
 pub(crate) const SLOTS_MAX: usize = 128;
 
 pub(crate) struct DuePage {
-    /// In key order. A key appears twice only if it has an obsolete entry.
+    /// The due entries, in key order. A key appears twice only if it has an obsolete entry.
     pub(crate) entries: BTreeSet<(StoreKey, Location)>,
     /// The page has all due entries up to this key.
     pub(crate) last: StoreKey,
     pub(crate) has_backlog: bool,
-    /// Entries that were visited, and those among them whose deletion awaits a checkpoint.
+    /// Number of entries visited. `deleted` counts those that are deleted only in the memtables so far.
     pub(crate) visited: usize,
     pub(crate) deleted: u64,
 }
@@ -53,7 +54,7 @@ impl DuePage {
         Ok(page)
     }
 
-    /// Returns the next slot of that kind that may have entries.
+    /// Reads the due entries of one slot. Returns the next slot of the same kind that may have entries.
     fn read_slot(
         &mut self,
         view: &View<'_, Tables>,

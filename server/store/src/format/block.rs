@@ -25,15 +25,15 @@ pub(crate) type Entry<'b> = (&'b BlockKey, &'b [u8]);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Block<'k, 'b> {
-    /// They point outside the block if they were repaired.
+    /// The block's keys. If they were repaired, they are in a separate buffer.
     keys: &'k [BlockKey],
     ends: &'b [[u8; END_BYTES]],
     records: &'b [u8],
 }
 
 impl<'k, 'b: 'k> Block<'k, 'b> {
-    /// The block that is stored under a key, in `repaired` if keys of it were damaged. `None` if it is damaged as a
-    /// whole.
+    /// Parses the block that is stored under the key `last`. Damaged keys are reconstructed in `repaired`. Returns
+    /// `None` if the block as a whole is damaged.
     pub(crate) fn read(last: &[u8], bytes: &'b [u8], repaired: &'k mut Vec<u8>) -> Option<Self> {
         let (mut block, stored) = Self::parse(bytes)?;
         if stored != checksum(block.keys.as_flattened()) {
@@ -53,7 +53,8 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         (block.keys.last()? == last).then_some(block)
     }
 
-    /// What may be a block, with any bytes behind it. Only its records' own checksums can confirm it.
+    /// Parses a possible block, which may have trailing bytes, without verifying it. Only its records' own checksums
+    /// can confirm it.
     pub(crate) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
         Self::parse(&bytes[..bytes.len().min(BLOCK_BYTES_MAX)]).map(|(block, _)| block)
     }

@@ -12,7 +12,7 @@ use super::{
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Changeset {
-    /// In the order of their names.
+    /// The changes of each table, sorted by table name.
     pub(super) tables: Vec<(&'static str, Entries)>,
     pub(super) bytes: usize,
 }
@@ -27,12 +27,12 @@ impl Changeset {
         self.tables.iter().map(|(_, entries)| entries.len()).sum()
     }
 
-    /// The length of their keys and values.
+    /// The total length of the changed keys and values.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What has become of an entry; `None` if it is unchanged.
+    /// Returns an entry's new value or deletion; `None` if it is unchanged.
     pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<&NewValue> {
         self.find(table)?.get(key)
     }
@@ -56,7 +56,7 @@ impl Changeset {
         self.find(table)?.previous(key)
     }
 
-    /// Adds changes that were made after these.
+    /// Applies a later changeset on top of this one.
     pub(crate) fn extend(&mut self, later: Self) {
         for (table, entries) in later.tables {
             self.put_all(table, entries.into_entries());

@@ -23,24 +23,26 @@ const FORMAT: u8 = 1;
 const REMOVED: u32 = u32::MAX;
 const DELTA: u32 = u32::MAX - 1;
 
-/// The bytes that an entry takes besides its key and value.
+/// Encoding overhead of an entry, excluding its key and value.
 const ENTRY_HEAD_BYTES: usize = 6;
 
-/// Shorter values are written whole: looking up the previous value would cost more than a delta saves.
+/// Minimum value size for delta encoding. For shorter values, looking up the previous value costs more than a delta
+/// saves.
 const DELTA_BYTES_MIN: usize = 384;
 
 /// Values are compared in blocks of this size. It is the size of an entry in a record's lists, and so the step by which
 /// the rest of a record shifts.
 const BLOCK_BYTES: usize = 16;
 
-/// The blocks of the previous value that are searched for in the new one. They lie after the header of a record with
-/// few actors, and of one with many.
+/// Indexes of the blocks of the previous value that are searched for in the new one. They are chosen to lie past the
+/// record's header, whether its version vector is short or long.
 const ANCHORS: [usize; 3] = [6, 16, 48];
 
-/// The most blocks by which those may have shifted: a write adds an overwritten operation or two, and rarely an actor.
+/// Maximum shift of an anchor, in blocks. A write adds one or two overwritten operations, and rarely a version vector
+/// entry.
 const MOVED_BLOCKS_MAX: usize = 4;
 
-/// A part that a value has in common with the one before it.
+/// A byte range that a value shares with the previous value.
 struct CommonRun {
     from: usize,
     to: usize,
@@ -48,7 +50,8 @@ struct CommonRun {
 }
 
 impl Changeset {
-    /// The record of these changes. Every replay that reads it must have read `before`.
+    /// Encodes these changes as a journal record, with deltas against `before`. Every replay that reads the record must
+    /// have read `before`.
     pub(crate) fn encode(&self, before: &Self) -> Vec<u8> {
         let heads_bytes: usize = self.tables.iter().map(|(table, _)| 5 + table.len()).sum();
         let mut record = Vec::with_capacity(1 + heads_bytes + self.len() * ENTRY_HEAD_BYTES + self.bytes);

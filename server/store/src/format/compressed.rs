@@ -25,19 +25,19 @@ use crate::bug::{self, Bug};
 const COMPRESSED: u8 = 0x40;
 const CHECKED_AT: usize = 5;
 
-/// zstd's default. With a dictionary and short values, it is nearly as fast as level 1.
+/// Compression level: zstd's default. With a dictionary and short values, it is nearly as fast as level 1.
 const LEVEL: i32 = 3;
 
-/// Shorter values can't make up for the headers.
+/// Minimum size worth compressing. For shorter values, the headers outweigh the saving.
 const VALUES_BYTES_MIN: usize = 48;
 
-/// The most that decompression allocates: twice the largest value.
+/// Maximum allocation for decompression: twice the largest value size.
 const VALUES_BYTES_MAX: usize = 32 << 20;
 
-/// A record stays plain unless it shrinks by an eighth, which justifies decompressing it at every uncached read.
+/// A record stays uncompressed unless it shrinks by an eighth, which justifies decompressing it at every uncached read.
 const SAVING_DIVISOR: usize = 8;
 
-/// Stands in for values that can't be decompressed. Zeros would parse as tombstones.
+/// Filler byte for values that can't be decompressed. Zeros would parse as tombstones.
 const FILLER: u8 = 0xff;
 
 thread_local! {
@@ -46,7 +46,7 @@ thread_local! {
 
 /// A compressed record whose checksum matches.
 pub(crate) struct Compressed<'s> {
-    /// Its `values` are the zstd frame.
+    /// The parts of the record; `values` holds the zstd frame.
     pieces: Split<'s>,
     values_bytes: usize,
 }
@@ -60,7 +60,8 @@ pub(crate) struct Encoder {
 }
 
 impl<'s> Compressed<'s> {
-    /// `None` if the bytes have another form or are damaged. Damaged ones fail as a record, too.
+    /// Returns `None` if the bytes are not a compressed record or are damaged. Damaged bytes also fail to parse as an
+    /// uncompressed record.
     pub(crate) fn parse(stored: &'s [u8]) -> Option<Self> {
         let pieces = pieces(stored)?;
         let values_bytes = usize::try_from(zstd_safe::get_frame_content_size(pieces.values).ok()??).ok()?;
@@ -144,7 +145,7 @@ pub(crate) fn verified_key(stored: &[u8]) -> Option<StoreKey> {
     claimed_key(stored).filter(|key| Compressed::parse(stored).is_some() || is_sound(key))
 }
 
-/// The same without verifying it, so that damage to a value does not cast doubt on the key.
+/// Like `verified_key`, but skips the checksum, so that a record with a damaged value still yields its key.
 pub(crate) fn claimed_key(stored: &[u8]) -> Option<StoreKey> {
     match pieces(stored) {
         Some(Split { bucket, key, .. }) => Some(StoreKey::of(bucket, key)),

@@ -10,11 +10,11 @@ use smallvec::SmallVec;
 pub(crate) struct Key {
     /// The first eight bytes, padded with zeros. They decide nearly every comparison.
     pub(super) head: u64,
-    /// Only the keys of hints are too long to be inline.
+    /// The whole key. Only the keys of hints are too long to be inline.
     bytes: SmallVec<[u8; 32]>,
 }
 
-/// An entry after a change; `None` if it was removed.
+/// An entry's value after a change; `None` if it was removed.
 pub(crate) type NewValue = Option<Bytes>;
 
 impl From<&[u8]> for Key {

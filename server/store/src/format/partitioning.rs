@@ -10,12 +10,13 @@ use rustc_hash::FxHashMap;
 /// The metadata rows of partitions, by prefix length in bits and prefix.
 pub(crate) type PartitionRows = FxHashMap<(u8, u32), PartitionRow>;
 
-/// The row of the partition that a key belongs to; `bits` is the most likely number of partition bits.
+/// Returns the metadata row of a key's partition. `bits` is the prefix length to try first.
 pub(crate) fn row_of<'r>(rows: &'r PartitionRows, store_key: &StoreKey, bits: u8) -> Option<&'r PartitionRow> {
     find_row(store_key, bits, |bits, prefix| rows.get(&(bits, prefix)))
 }
 
-/// The shard of a key, by the first bits of its id, so that a partition lies in one shard, whatever their number.
+/// Returns a key's shard, chosen by the leading bits of its hash. A partition therefore lies in one shard, unless there
+/// are more shards than partitions.
 pub(crate) fn shard_of(store_key: &StoreKey, shards: u8) -> usize {
     (usize::from(store_key.0[0]) * usize::from(shards)) >> 8
 }

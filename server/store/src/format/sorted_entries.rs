@@ -12,23 +12,23 @@ use super::key::{Key, NewValue};
 /// Entries are stored in chunks of this size, so that growth copies none of them.
 const CHUNK_ENTRIES: usize = 1_024;
 
-/// Runs are not merged beyond this length, which takes about a millisecond: readers wait meanwhile.
+/// Maximum length of a merged run. Such a merge takes about a millisecond, during which readers wait.
 const RUN_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 128 << 10 };
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     chunks: Chunks,
-    /// The hash of each key, and the number of its entry.
+    /// The hash of each key, and the index of its entry.
     by_hash: HashTable<(u32, u32)>,
-    /// Each entry is in one of them, and each is in the order of keys. Later runs are shorter.
+    /// Sorted runs that together contain each entry once. Later runs are shorter.
     runs: Vec<Vec<RunEntry>>,
 }
 
-/// The entries in the order of their first change, which is their number.
+/// The entries, indexed in the order in which they were first changed.
 #[derive(Clone, Debug, Default)]
 struct Chunks(Vec<Vec<(Key, NewValue)>>);
 
-/// The beginning of a key, which nearly always decides its order, and the number of its entry.
+/// A key prefix, which decides nearly every comparison, and the index of the key's entry.
 #[derive(Clone, Copy, Debug)]
 struct RunEntry {
     head: u64,
@@ -46,7 +46,7 @@ impl Entries {
         Some(&self.chunks.get(*number).1)
     }
 
-    /// Returns what the entry was before, if it was changed already.
+    /// Inserts a change. Returns the entry's previous change, if any.
     pub(super) fn insert(&mut self, key: Key, changed: NewValue) -> Option<NewValue> {
         let (hash, place) = (hash(&key), RunEntry { head: key.head, number: self.len() as u32 });
         match self.by_hash.entry(spread(hash), |found| self.chunks.has(*found, hash, &key), |found| spread(found.0)) {
@@ -54,7 +54,7 @@ impl Entries {
             Entry::Vacant(free) => free.insert((hash, place.number)),
         };
         self.chunks.push(key, changed);
-        // The keys of a group come in their order, and make one run.
+        // The keys of a group commit arrive sorted, so they form one run.
         match self.runs.last_mut() {
             Some(run) if run.last().is_some_and(|last| self.chunks.order(last, &place).is_lt()) => run.push(place),
             Some(_) | None => self.begin_run(place),
@@ -143,7 +143,7 @@ impl Chunks {
 
     fn push(&mut self, key: Key, changed: NewValue) {
         if self.0.last().is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES) {
-            // Most groups are small.
+            // The first chunk starts small, because most group commits are small.
             self.0.push(Vec::with_capacity(if self.0.is_empty() { 16 } else { CHUNK_ENTRIES }));
         }
         let last = self.0.len() - 1;

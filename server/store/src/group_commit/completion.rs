@@ -15,7 +15,7 @@ pub enum Progress {
     /// The new version exists and may be sent to peers while it is being committed here. Nothing is durable yet. Comes
     /// at most once, before [`Progress::Finished`], and only for operations that create a version. If the commit fails,
     /// the write ends with an error, but peers may keep what they were sent. [`CompletionQueue::wait_for_commits`]
-    /// leaves it out.
+    /// suppresses this notification.
     Minted(Minted),
     /// The outcome. What it reports as stored is durable.
     Finished(ReplicaReply),
@@ -23,7 +23,7 @@ pub enum Progress {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// The token of the write's submission.
+    /// The token that the worker submitted with the write.
     pub token: u64,
     pub progress: Progress,
 }
@@ -34,7 +34,7 @@ pub struct Completion {
 pub struct CompletionQueue {
     arrived: Mutex<Vec<Completion>>,
     wake: Notify,
-    /// Whether the worker has no use for versions that are not durable yet.
+    /// True if the worker does not want to be notified of versions that are not durable yet.
     waits_for_commits: AtomicBool,
 }
 
@@ -43,8 +43,8 @@ impl CompletionQueue {
         Arc::new(Self::default())
     }
 
-    /// Sets whether the worker is notified only of durable versions. That suits one that sends them to no peer, because
-    /// each notification wakes it.
+    /// Sets whether the worker is notified only of durable versions. That suits a worker that does not replicate them,
+    /// because each notification wakes it.
     pub fn wait_for_commits(&self, waits: bool) {
         self.waits_for_commits.store(waits, Ordering::Relaxed);
     }

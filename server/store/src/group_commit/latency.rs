@@ -11,18 +11,18 @@ use std::{
 /// single one is soon forgotten.
 const WEIGHT: u64 = 4;
 
-/// How long the average counts after the last commit: one slow commit before a quiet night must not make the disk look
-/// slow until the morning.
+/// How long the average stays valid after the last commit, so that one slow commit does not make an idle disk look slow
+/// for hours.
 const MEMORY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct CommitLatency {
     since: Instant,
-    /// A moving average.
+    /// Moving average of the commit duration.
     usual_us: AtomicU64,
-    /// When the commit that runs began, after `since`; 0 while there is none.
+    /// Start of the running commit, relative to `since`; 0 if none is running.
     began_us: AtomicU64,
-    /// When the last one ended.
+    /// End of the last commit, relative to `since`.
     ended_us: AtomicU64,
 }
 

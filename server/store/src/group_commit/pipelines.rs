@@ -9,26 +9,27 @@ use dynamo::{
     replica::{MintBasis, Write},
 };
 
-/// Entries are removed in bulk at this size, which is twice what a full queue needs.
+/// Number of entries at which stale ones are removed in bulk: twice what a full queue needs.
 const ENTRIES_MAX: usize = 32_768;
 
-/// The number of the latest batch of each pipeline. The writer may have taken that batch since.
+/// Maps each pipeline (a client and a key) to the number of its latest batch, which the writer may have dequeued since.
 #[derive(Default)]
 pub(super) struct Pipelines(HashMap<u64, u64>);
 
-/// A hash of the key and the client of a put without a context. A collision only moves a write forward.
+/// Returns a hash of the key and the client, for a put without a causal context. A collision only moves a write forward
+/// in the queue.
 pub(super) fn pipeline_of(address: &Address, write: &Write) -> Option<u64> {
     let is_put = write.basis == MintBasis::Local && write.update.is_none() && !write.op_id.is_none();
     is_put.then(|| address.store_key.seed() ^ write.op_id.client)
 }
 
 impl Pipelines {
-    /// The batch of a pipeline, which is `new` if it has none.
+    /// Returns the batch number of a pipeline, after setting it to `new` if there is none.
     pub(super) fn batch(&mut self, pipeline: u64, new: u64) -> &mut u64 {
         self.0.entry(pipeline).or_insert(new)
     }
 
-    /// Forgets all batches but the `queued` ones, if there are many.
+    /// Removes all entries except those of the `queued` batches, if the map has grown large.
     pub(super) fn trim(&mut self, queued: impl Iterator<Item = u64>) {
         if self.0.len() >= ENTRIES_MAX {
             let mut queued: Vec<u64> = queued.collect();

@@ -13,18 +13,18 @@ use std::{
 /// How long a thread polls after its last work: about a round trip to a nearby client, or the flush of a fast disk.
 pub const POLL_WINDOW: Duration = Duration::from_micros(300);
 
-/// The inverse weight of a new gap in the moving average.
+/// The inverse weight of a new idle gap in the moving average.
 const WEIGHT: u32 = 8;
 
-/// A yield that takes longer shows that the CPU has other work, after which a sleeping thread would have been woken
-/// sooner.
+/// A yield that takes longer than this means that the CPU is contended. A sleeping thread would then be scheduled
+/// sooner than a polling one.
 const YIELD_MAX: Duration = Duration::from_micros(500);
 
-/// The thread then backs off for this multiple of the yield's duration, so that such yields take a small part of the
-/// time.
+/// After a slow yield, polling pauses for this multiple of the yield's duration, so that slow yields take only a small
+/// share of the time.
 const BACKOFF_FACTOR: u32 = 20;
 
-/// How long a thread usually waits for its next work; `None` for one that never polls.
+/// Moving average of how long a thread waits for its next work; `None` for a thread that never polls.
 #[derive(Clone, Copy, Debug)]
 pub struct AverageGap(Option<Duration>);
 
@@ -33,8 +33,8 @@ impl AverageGap {
         Self(may_poll.then_some(2 * POLL_WINDOW))
     }
 
-    /// The same after another gap. A very long one counts no more than a long one, so that the average recovers within
-    /// a few.
+    /// Returns the average updated with another gap. Long gaps are capped, so that the average recovers within a few
+    /// samples.
     pub fn after(self, gap: Duration) -> Self {
         Self(self.0.map(|usual| (usual * (WEIGHT - 1) + gap.min(8 * POLL_WINDOW)) / WEIGHT))
     }
@@ -52,7 +52,7 @@ pub fn yield_cpu() -> Option<Duration> {
     (yielded > YIELD_MAX).then(|| yielded.min(20 * YIELD_MAX) * BACKOFF_FACTOR)
 }
 
-/// The polling of a writer.
+/// The polling state of a writer thread.
 pub(crate) struct Polling {
     usual_gap: AverageGap,
     rests_until: Instant,

@@ -24,16 +24,17 @@ use super::{
 };
 use crate::error;
 
-/// The most writes in one shard's queue. At the 20,000 per second that a shard handles when it commits directly to its
-/// tables (measured with 10 M keys), the last one waits 0.8 s, which is less than a client's usual deadline.
+/// Maximum number of writes in one shard's queue. At the 20,000 per second that a shard handles when it commits
+/// directly to its tables (measured with 10 M keys), the last one waits 0.8 s, which is less than a client's usual
+/// deadline.
 pub const QUEUE_WRITES_MAX: usize = 16_384;
 
-/// The most bytes in one shard's queue: what a slow disk (100 MB/s) writes in that time. It also bounds the memory for
+/// Maximum bytes in one shard's queue: about what a slow disk (100 MB/s) writes in 0.8 s. It also bounds the memory for
 /// large values.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// A client with at most this many writes in flight waits for each of them. Its batches count as short, and overtake
-/// the others.
+/// Maximum writes in flight for a client's batches to count as short. Such a client waits for each write, so its
+/// batches overtake the others.
 pub const SHORT_WRITES: usize = 16;
 
 /// How long groups stay small after a short batch has competed with long ones, so that its client's next batch does not
@@ -43,25 +44,27 @@ const SHARED_FOR: Duration = Duration::from_millis(50);
 /// How long a client counts as active after a single write.
 const SINGLE_PRESENT_FOR: Duration = Duration::from_millis(250);
 
-/// How long after a long batch checkpoints may still be writing it.
+/// How long after a long batch a checkpoint (memtable flush) may still be writing its data.
 const LONG_PENDING_FOR: Duration = Duration::from_secs(10);
 
-/// The most bytes of long batches in a group while groups stay small. Writing them takes about as long as a flush.
+/// Maximum bytes from long batches per group while groups are kept small. Writing them takes about as long as a flush.
 const SHARED_BYTES: usize = 256 << 10;
 
-/// The lowest limit on the writes of long batches in a group, if the short batches also wait for other nodes' disks.
+/// Lower bound for the limit on writes from long batches per group, when short batches also wait for other replicas'
+/// disks.
 const REPLICATED_WRITES: usize = 512;
 
-/// The same in bytes.
+/// Maximum bytes from long batches per group, when short batches also wait for other replicas' disks.
 const REPLICATED_BYTES: usize = 1 << 20;
 
-/// A short batch is never split, so it takes further puts only up to the size that full pipelines of its keys have.
+/// Size limits up to which further pipelined puts may join a short batch, which is never split. They allow a full
+/// pipeline for each of its keys.
 const JOINED_WRITES_MAX: usize = 64 * SHORT_WRITES;
 const JOINED_BYTES_MAX: usize = SHORT_WRITES << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission<O = WriteOperation> {
-    /// The worker's name for the write; `None` if no worker waits for its result.
+    /// The worker's identifier for the write; `None` if no worker waits for its result.
     pub token: Option<u64>,
     pub operation: O,
 }
@@ -454,9 +457,10 @@ impl<O: Payload> Queue<O> {
         answer.recv().map_err(|_| error::closing())
     }
 
-    /// Waits for work and takes batches until the group is full. While there are short ones, groups have only parts of
-    /// long ones, and if nobody waits for other nodes besides, every second group is for short ones alone: it is
-    /// durable soonest. Returns `None` when the queue is closed and empty, and an empty group after the timeout.
+    /// Waits for work and takes batches until the group is full. While short batches are present, groups take only
+    /// parts of long ones. If, in addition, no write waits for other nodes, every second group has only short batches,
+    /// so that they are durable sooner. Returns `None` when the queue is closed and empty, and an empty group after the
+    /// timeout.
     pub(crate) fn take(&self, limits: GroupLimits, timeout: Duration) -> Option<Group<O>> {
         let mut state = self.lock();
         if state.is_empty() && !state.is_closed {
@@ -657,7 +661,7 @@ mod tests {
         let taken: Vec<(usize, usize)> =
             (0..4).map(|_| take(&queue, few)).map(|group| (group[0], group.len())).collect();
         assert_eq!(taken, [(1_000, 64), (0, 64), (1_064, 36), (64, 36)]);
-        // The same with limits of bytes. The number of a write is also the length of its data.
+        // Repeat with byte limits. The number of a write is also the length of its data.
         submit(&queue, &completions, 100_000..100_020);
         (0..4).for_each(|one| submit(&queue, &completions, 200_000 + one..200_001 + one));
         let few = GroupLimits { bytes: 500_000, ..LIMITS };

@@ -55,7 +55,7 @@ impl GroupReplies {
         }
     }
 
-    /// Forgets the created versions: their transaction was aborted.
+    /// Discards the created versions, because their transaction was aborted.
     pub(crate) fn forget_minted(&mut self) {
         self.owed.iter_mut().for_each(|owed| owed.minted = None);
     }

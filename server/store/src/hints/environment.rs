@@ -64,7 +64,7 @@ pub(super) struct HintTables {
     pub(super) mapping: Mapping,
 }
 
-/// The environment and what was read from it.
+/// The opened LMDB environment, and the state that was loaded from it.
 pub(super) struct OpenHints {
     pub(super) tables: SharedTables<HintTables>,
     pub(super) health: SharedHealth,

@@ -37,8 +37,8 @@ use crate::{
 /// An operation on hints, to be queued for their writer.
 pub type HintSubmission = Submission<HintOperation>;
 
-/// The least space for the hints' environment, however small the disk. With less, copy-on-write would leave no space
-/// for a single hint.
+/// Minimum size of the hints' LMDB file, however small the disk. With less, copy-on-write would leave no space for a
+/// single hint.
 const FILE_BYTES_MIN: u64 = 4 << 20;
 
 pub struct Hints {
@@ -49,21 +49,20 @@ pub struct Hints {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HintStatus {
     pub health: Health,
-    /// The most that may be kept.
+    /// The limits on stored hints.
     pub bounds: HintBounds,
     /// Whether the hints are near one of their bounds, or their file is nearly full.
     pub is_low_on_space: bool,
-    /// The hints of each node that has any.
+    /// The totals of the pending hints for each target node that has any.
     pub backlog: Vec<(NodeId, HintUsage)>,
-    /// Hints that could not be verified and were set aside, since the data directory was created.
+    /// Hints that could not be verified and were quarantined, since the data directory was created.
     pub aside: u64,
     /// Hints that were accepted since the store was opened, including those that this node created itself and those
     /// that contained nothing new.
     pub kept: u64,
-    /// Hints that were refused since the store was opened. Their owners have missed writes that this node does not
-    /// keep.
+    /// Hints that were refused since the store was opened. Each is a write that its target node has missed.
     pub refused: u64,
-    /// Hints that were deleted since the store was opened, because their owners have them.
+    /// Hints that were deleted since the store was opened, because they were delivered.
     pub delivered: u64,
     /// Operations in the queue.
     pub waiting: usize,
@@ -128,7 +127,7 @@ impl Hints {
         self.shared.refused().values().sum()
     }
 
-    /// The same for one owner.
+    /// Like [`Self::refused`], for one target node.
     pub fn refused_for(&self, target: NodeId) -> u64 {
         self.shared.refused().get(&target).copied().unwrap_or_default()
     }

@@ -7,12 +7,12 @@ use dynamo::{hint::HintKey, operation::Failure, reap::Notes};
 
 use super::handle::Hints;
 
-/// The most hints listed from one snapshot, which keeps it short-lived.
+/// Maximum number of hints listed from one snapshot, which keeps it short-lived.
 const PAGE_HINTS: usize = 16_384;
 
 impl Hints {
-    /// Starts to note the key of every operation that is submitted, and returns `notes` with the keys of the hints that
-    /// exist. Together they cover every hint that can be read from the return of this call on. Blocks.
+    /// Starts recording the key of every submitted operation, and returns the key set `notes` with the keys of all
+    /// existing hints added. Together, the two cover every hint that can be read after this call returns. Blocks.
     pub fn start_key_tracking(&self, mut notes: Notes) -> Result<Notes, Failure> {
         *self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner) = Some(notes.clone());
         self.shared.queue.wait_for_submitted()?;
@@ -29,7 +29,7 @@ impl Hints {
         Ok(notes)
     }
 
-    /// The keys of the operations that were submitted since [`Hints::start_key_tracking`].
+    /// Stops recording, and returns the keys of the operations that were submitted since [`Hints::start_key_tracking`].
     pub fn stop_noting(&self) -> Notes {
         self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
     }

@@ -35,7 +35,7 @@ impl Hints {
         let is_aside = self.shared.is_aside(store_key);
         let answer = answer_read(view, store_key, hints.into_iter().map(|(_, hint)| hint), is_aside);
         match answer {
-            // Once hints were lost, a missing hint may be one of them, and those that were found may not be all.
+            // If hints were lost to corruption, neither "absent" nor the hints found can be trusted to be complete.
             ReplicaReply::Absent | ReplicaReply::Record(_) if self.shared.health.is_damaged() => ReplicaReply::Corrupt,
             ReplicaReply::Corrupt => {
                 self.set_aside(names);
@@ -45,7 +45,7 @@ impl Hints {
         }
     }
 
-    /// The hints of a key for each owner, verified or not; an owner may have several if the partition was split
+    /// Returns the hints of a key for each owner, verified or not; an owner may have several if the partition was split
     /// meanwhile.
     pub fn hints_for_key(&self, store_key: &StoreKey) -> Result<Vec<(NodeId, Bytes)>, Failure> {
         match self.hints_of(store_key) {
@@ -55,9 +55,9 @@ impl Hints {
         }
     }
 
-    /// The next hints of an owner after `after`, or from the first: at most `records_max`, and at most `bytes_max`
-    /// bytes unless the first hint alone is longer. Empty only if there are no more. Hints that can't be verified are
-    /// skipped and set aside.
+    /// Returns the next hints for an owner after `after`, or from the first: at most `records_max`, and at most
+    /// `bytes_max` bytes unless the first hint alone is longer. Empty only if there are no more. Hints that can't be
+    /// verified are skipped and quarantined.
     pub fn scan(
         &self,
         target: NodeId,

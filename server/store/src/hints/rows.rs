@@ -22,14 +22,14 @@ pub(super) struct StoredHints<'e> {
     changes: Changes,
 }
 
-/// What a group has changed.
+/// A summary of the changes of one group commit.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Hints that were deleted because their owners have them.
+    /// Number of hints deleted because they were delivered.
     pub(super) delivered: u64,
-    /// Keys of hints that were set aside and had no hint set aside before.
+    /// Keys that had a corrupt hint quarantined ("set aside") for the first time.
     pub(super) aside: Vec<StoreKey>,
-    /// Whether it has changed anything.
+    /// True if the group has changed anything.
     pub(super) is_any: bool,
 }
 
@@ -43,7 +43,7 @@ impl<'e> StoredHints<'e> {
         &self.changes.aside
     }
 
-    /// What is to be committed to the tables, and what that changes for readers.
+    /// Returns the changeset to commit, and the summary with which to update the readers' in-memory state.
     pub(super) fn finish(self) -> (Changeset, Changes) {
         (self.edit.finish(), self.changes)
     }

@@ -19,11 +19,11 @@ use crate::lmdb::pages::Pages;
 pub struct HintScrubReport {
     /// Hints that could be verified.
     pub sound: u64,
-    /// Hints that could not be verified. They are set aside.
+    /// Hints that could not be verified. They are quarantined.
     pub damaged: u64,
-    /// Owners whose hints do not match their rows.
+    /// Number of owners whose hints do not match their stored totals.
     pub targets_wrong: u64,
-    /// Problems of pages and rows, or why something could not be read.
+    /// Descriptions of corrupt pages and rows, and of read errors.
     pub errors: Vec<String>,
 }
 
@@ -34,10 +34,9 @@ impl HintScrubReport {
 }
 
 impl Hints {
-    /// Reads all hints in the on-disk tables and reports what is wrong. The tables then include every earlier commit,
-    /// unless there is no space for it. It takes one snapshot per owner, so that none is held for long. Hints that
-    /// can't be verified are set aside. If some are missing, or pages can't be read, the hint store counts as damaged
-    /// from then on.
+    /// Verifies all hints in the on-disk tables and reports any problems. Earlier commits are first written to the
+    /// tables, if there is space. It takes one snapshot per owner, so that none is held for long. Corrupt hints are
+    /// quarantined. If hints are missing, or pages can't be read, the hint store is marked as damaged.
     pub fn verify(&self) -> HintScrubReport {
         self.shared.queue.wait_for_checkpoint();
         let mut report = HintScrubReport::default();

@@ -28,30 +28,31 @@ pub(super) struct SharedHints {
     /// Receives the results of this module's own operations, which are ignored.
     pub(super) ignored_completions: Arc<CompletionQueue>,
     pub(super) recent: Arc<RecentWrites>,
-    /// During a reaping audit, the keys of the operations that were submitted.
+    /// The keys of the operations submitted during an audit (the cluster-wide check before tombstones are purged).
     pub(super) noted: Mutex<Option<Notes>>,
     committed: RwLock<CommittedState>,
 }
 
-/// What is held in memory. The writer updates it before it acknowledges a commit, so that after an acknowledgement the
-/// hint's owner is found here.
+/// An in-memory summary of the committed hints. The writer updates it before it acknowledges a commit, so the target of
+/// an acknowledged hint is always listed here.
 struct CommittedState {
     backlog: Vec<(NodeId, HintUsage)>,
-    /// The keys that have a hint set aside.
+    /// The keys that have a quarantined (corrupt) hint.
     aside: BTreeSet<StoreKey>,
-    /// How many hints are set aside.
+    /// Number of quarantined hints.
     aside_count: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     pub(super) kept: AtomicU64,
-    /// By owner: operators want to know whether a node that is down will lack writes when it returns.
+    /// Number of refused hints by target node. It shows operators whether a node that is down will lack writes when it
+    /// returns.
     pub(super) refused: Mutex<BTreeMap<NodeId, u64>>,
     pub(super) delivered: AtomicU64,
     pub(super) commits: AtomicU64,
     pub(super) commit_us: AtomicU64,
-    /// How full the file was before the last group.
+    /// Percentage of the file in use before the last group commit.
     pub(super) used_percent: AtomicU64,
 }
 

@@ -35,19 +35,19 @@ use crate::{
     },
 };
 
-/// The most operations in one group commit. At this size the flushes cost less than writing the pages, and the first
-/// operation does not wait long for the last. A shard takes larger groups, but hints arrive only for the few nodes that
-/// are down.
+/// Maximum number of operations in one group commit. At this size the flushes cost less than writing the pages, and the
+/// first operation does not wait long for the last. A shard takes larger groups, but hints arrive only for the few
+/// nodes that are down.
 const GROUP_OPERATIONS_MAX: usize = 1_024;
 
 const LIMITS: GroupLimits =
     GroupLimits { writes: GROUP_OPERATIONS_MAX, bytes: GROUP_BYTES_MAX, shared_writes: GROUP_OPERATIONS_MAX / 8 };
 
-/// How often an idle writer tries to restore the ballast.
+/// How often an idle writer tries to restore the ballast (a file of reserved disk space).
 const IDLE: Duration = Duration::from_secs(5);
 
-/// The retry delay when the hint store is full. Its share of the disk does not grow, but returning owners empty it
-/// within seconds.
+/// The retry delay when the hint store is full. Its share of the disk does not grow, but hinted handoff to returning
+/// nodes empties it within seconds.
 const FULL_RETRY_MS: u32 = 1_000;
 
 pub(super) struct HintWriter {
@@ -62,8 +62,8 @@ pub(super) struct HintWriter {
 type NumberedOperation = (usize, HintOperation);
 
 impl HintWriter {
-    /// Runs until the queue is closed and empty. A panic, which is a bug, makes the hints fail: operations that were
-    /// taken are reported as unknown, queued and later ones as refused.
+    /// Runs until the queue is closed and empty. A panic marks the hint store as failed: dequeued operations are
+    /// reported as having an unknown outcome, and queued and later ones as refused.
     pub(super) fn run_guarded(self) {
         let shared = Arc::clone(&self.shared);
         if panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {

@@ -36,13 +36,14 @@ const CACHE: u8 = 0x83;
 /// key.
 pub(crate) const CUT_BYTES: usize = 440;
 
-/// A group with fewer records is scanned instead, because an index costs a write for each new item.
+/// Minimum number of records for a group (keys stored together, like a Cassandra partition) to get an index. Smaller
+/// groups are scanned, because an index costs a write for each new item.
 pub(crate) const INDEXED_RECORDS_MIN: usize = 256;
 
 /// The records that one marker covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// The items whose ids begin with these bits: nearly always one group.
+    /// The items whose key hashes begin with these 32 bits, which nearly always belong to one group.
     Group(u32),
     Bucket(Bytes),
     /// The records of a bucket that are not tombstones. Release 0.3.0 does not keep it current, and it omits damaged
@@ -53,7 +54,7 @@ pub(crate) enum Scope {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) is_complete: bool,
-    /// Items that expire by this clock may have no entry.
+    /// Items that expire at or before this time may have had their entries pruned.
     pub(crate) pruned_until: u64,
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct Marker {
 pub(crate) struct Entry<'e> {
     pub(crate) store_key: StoreKey,
     pub(crate) expires: u64,
-    /// Empty unless the key was cut.
+    /// The full sort key if it was truncated in the entry's key; otherwise empty.
     pub(crate) sort_key: &'e [u8],
 }
 

@@ -17,16 +17,17 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// Stepping over fewer entries costs less than a seek.
+/// Minimum number of entries in a gap. Stepping over fewer costs less than a seek.
 const ENTRIES_MIN: usize = 16;
 
-/// The entries that the writer reads in each direction before it returns to its writes.
+/// Number of entries that the writer reads in each direction before it returns to its writes.
 const STEP_ENTRIES: usize = 2_048;
 
-/// Beyond this many gaps, all are forgotten. With the longest keys they take 4 MiB.
+/// Maximum number of gaps; beyond it, all are discarded. With the longest keys they take 4 MiB.
 const GAPS_MAX: usize = 4_096;
 
-/// Further deletes are not examined. Those of one queue lead to the same gap.
+/// Maximum number of deleted keys queued for a gap search. Further ones are ignored, because the deletes of one
+/// queue-like group all lead to the same gap.
 const DELETED_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -45,7 +46,7 @@ impl Gaps {
         self.lock().around(key)
     }
 
-    /// To be called before an entry is committed.
+    /// Splits the gap that contains `key`, if any. Must be called before an entry is committed under that key.
     pub(crate) fn split(&self, key: &[u8]) {
         let mut state = self.lock();
         if let Some(Range { start, end }) = state.around(key) {

@@ -26,11 +26,13 @@ pub(crate) const STEP_TIME: Duration = Duration::from_millis(2);
 /// The index state that a shard's readers and writer share.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
-    /// Earlier releases would not keep an index current, so there is none while they can open the directory.
+    /// Whether indexes are allowed. They stay disabled while the directory can be opened by earlier releases, which
+    /// would not maintain them.
     pub(crate) is_enabled: AtomicBool,
-    /// False only if there is no marker.
+    /// True if the shard may have an index; false only if it certainly has none.
     pub(crate) exists: AtomicBool,
-    /// Deleted entries that lists have skipped because no checkpoint has removed them yet.
+    /// Number of deleted entries that listings have skipped because no checkpoint (memtable flush) has removed them
+    /// yet.
     pub(crate) skipped: AtomicU64,
     pub(crate) gaps: Gaps,
     pub(crate) is_damaged: AtomicBool,
@@ -39,7 +41,7 @@ pub(crate) struct Indexes {
     /// Lets a test stop the jobs after this many steps.
     #[cfg(test)]
     pub(crate) steps_left: Mutex<Option<usize>>,
-    /// Only the writer removes jobs. The first one is running.
+    /// The job queue, whose first job is running. Only the writer removes jobs.
     jobs: Mutex<VecDeque<Job>>,
 }
 
@@ -50,7 +52,7 @@ pub(crate) struct Job {
     pub(crate) phase: Phase,
     /// The key at which the phase continues.
     pub(crate) from: Vec<u8>,
-    /// The size of the records whose entries it has checked.
+    /// The size of the records whose entries the job has checked.
     pub(crate) bytes: u64,
 }
 
@@ -58,12 +60,14 @@ pub(crate) struct Job {
 pub(crate) enum Purpose {
     /// Builds or drops the index, as its size requires.
     Review,
-    /// Builds it again, because the clock went back and pruned items are alive, or an earlier release has written.
+    /// Rebuilds the index, because a backward clock jump has revived pruned items, or an earlier release has written to
+    /// the shard.
     Restore,
     Prune,
     /// Compares each index with the records, and corrects it.
     Scrub,
-    /// Drops all indexes, the markers first: a damaged entry may belong to any.
+    /// Drops all indexes, because a damaged entry may belong to any of them. Their markers (header entries) are deleted
+    /// first.
     Reset,
 }
 

@@ -34,22 +34,22 @@ use crate::{
     wal::{read_view::ReadError, shared_tables::SharedTables},
 };
 
-/// The most rankings in memory. Each eviction scans all of them.
+/// Maximum number of rankings in memory. Each eviction scans all of them.
 const RANKINGS_MAX: usize = 4_096;
 
-/// The memory overhead of a ranking besides its entries, assuming the longest name.
+/// The memory overhead of a ranking excluding its entries, assuming the longest name.
 const RANKING_BYTES: usize = 2 << 10;
 
-/// Records that the writer adds or expires in one step: readers of all rankings wait meanwhile.
+/// Number of records that the writer adds or expires in one step, during which readers of all rankings wait.
 const STEP_RECORDS: usize = 256;
 
-/// After this long, a ranking that did not fit is tried again. A try evicts the others.
+/// Retry delay for a ranking that exceeded the memory budget. Each attempt evicts the other rankings.
 const TOO_LARGE_FOR: Duration = Duration::from_secs(60);
 
-/// If the clock goes back further, members that have expired may be alive again.
+/// Tolerated backward clock jump. After a larger one, members that were removed as expired may be live again.
 const CLOCK_SLACK_MS: u64 = 1_000;
 
-/// Shared by all shards, so that one ranking can use the whole budget.
+/// The rankings of all shards. They are kept together, so that one ranking can use the whole memory budget.
 #[derive(Debug)]
 pub(crate) struct Rankings {
     state: Mutex<State>,
@@ -58,7 +58,7 @@ pub(crate) struct Rankings {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By the store key of [`Query::any_address`].
+    /// The rankings, keyed by the store key of [`Query::any_address`].
     all: BTreeMap<StoreKey, Ranking>,
     bytes: usize,
     /// The rankings that readers wait for, with their shards.

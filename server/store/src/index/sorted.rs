@@ -3,27 +3,27 @@
 
 use smallvec::SmallVec;
 
-/// The most entries in a chunk. An insertion moves half a chunk, and finding a rank sums the chunk lengths:
+/// Maximum number of entries per chunk. An insertion moves half a chunk, and finding a rank sums the chunk lengths:
 /// microseconds for a million entries.
 const CHUNK_ENTRIES_MAX: usize = 256;
 
 /// A chunk has at most this much spare capacity, or twice that after removals.
 const SPARE: usize = 16;
 
-/// A number and a member.
+/// A number to sort by, and the name of a member.
 pub(super) type Entry = (u64, SmallVec<[u8; 16]>);
 
 #[derive(Debug, Default)]
 pub(super) struct Sorted {
-    /// None is empty.
+    /// The entries in sorted chunks, none of which is empty.
     chunks: Vec<Vec<Entry>>,
     pub(super) len: usize,
-    /// Of the members that do not fit in their entries.
+    /// Heap bytes of the member names that are too long to be stored inline.
     spilled_bytes: usize,
 }
 
 impl Sorted {
-    /// The entry must be absent.
+    /// Inserts an entry, which must not be in the set yet.
     pub(super) fn insert(&mut self, entry: Entry) {
         let (number, at) = self.find(&entry);
         (self.len, self.spilled_bytes) = (self.len + 1, self.spilled_bytes + spilled_bytes(&entry));
@@ -49,7 +49,7 @@ impl Sorted {
         }
     }
 
-    /// How many entries are below this one.
+    /// Returns the number of entries less than `entry`.
     pub(super) fn position(&self, entry: &Entry) -> usize {
         let (number, at) = self.find(entry);
         self.chunks[..number].iter().map(Vec::len).sum::<usize>() + at
@@ -64,7 +64,7 @@ impl Sorted {
         self.chunks[number..].iter().flatten().skip(at)
     }
 
-    /// The entries below this one, the highest first.
+    /// Iterates over the entries less than `entry`, in descending order.
     pub(super) fn iter_before(&self, entry: &Entry) -> impl Iterator<Item = &Entry> + use<'_> {
         let (number, at) = self.find(entry);
         let partial = self.chunks.get(number).map_or(&[][..], |chunk| &chunk[..at]);

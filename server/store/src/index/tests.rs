@@ -40,10 +40,11 @@ use crate::{
 
 const SMALL: Scope = Scope::Bucket(Bytes::from_static(b"small"));
 
-/// A page of ten items also reads the next entry, which shows that more follow.
+/// Expected reads for a page of ten items: one extra entry is read to find out whether more follow.
 const PAGE_COST: usize = 11;
 
-/// If the last few deleted entries miss a checkpoint, lists skip up to this many without asking for another.
+/// Allowance for deleted entries that missed the last checkpoint (memtable flush). Listings skip up to this many
+/// without requesting another checkpoint.
 const LEFT_BEHIND: usize = 16;
 
 /// A store with one shard, and its clock.

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::error::PageError;
 
-/// A table's leaves are read if it has at most this many, and so are its branches: 16 MiB each. The leaves of a
-/// gigabyte of blocks are within that.
+/// Maximum number of leaf pages, and separately of branch pages, that are read per table (16 MiB each). If a table has
+/// more, they are skipped. This covers the leaves for a gigabyte of packed records.
 const PAGES_READ_MAX: u64 = 4_096;
 
 struct Audit {
@@ -38,8 +38,8 @@ pub(crate) fn audit_file(file: &File, header: &Header) -> Result<Findings> {
     Pages::closed(file, header, header.end())?.audit()
 }
 
-/// Whether a file of this length, which LMDB does not have open, lacks pages that are in use. A sound one may end
-/// before its last page, too: LMDB does not write a page that a transaction has taken and freed again.
+/// True if a file of this length, which LMDB does not have open, lacks pages that are in use. Even an intact file may
+/// end before its last page, because LMDB does not write a page that a transaction has allocated and freed again.
 pub(crate) fn is_truncated(file: &File, header: &Header, length: u64) -> bool {
     let missing = length / header.page_bytes..header.last_page + 1;
     if missing.is_empty() {
@@ -59,8 +59,8 @@ pub(super) fn page_numbers(list: &[u8]) -> Option<impl ExactSizeIterator<Item = 
 }
 
 impl Pages<'_> {
-    /// Fails if the table of tables or the metadata entries are damaged, which LMDB reads by itself when a file is
-    /// opened.
+    /// Runs the check. Fails if LMDB's main database (the table of tables) or the metadata table is damaged, because
+    /// LMDB reads those itself when a file is opened.
     pub(crate) fn audit(&self) -> Result<Findings> {
         self.audit_within(PAGES_READ_MAX)
     }

@@ -12,15 +12,15 @@ const KEY_BYTES: usize = 32;
 /// The kind of byte range that is offered to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Candidate {
-    /// A whole page after its header: a value, and whatever follows it.
+    /// The body of a whole page: a value, possibly with trailing bytes.
     Page,
-    /// Exactly a value that shares its page.
+    /// The exact bytes of a value that is stored inline in a leaf page.
     Inline,
-    /// Exactly a value that has pages of its own. Its first page is a candidate, too.
+    /// The exact bytes of a value that is stored in overflow pages. Its first page is also offered as a `Page`.
     Large,
 }
 
-/// Returns whether it recognises the bytes.
+/// A callback that returns whether the candidate is a valid value.
 type Recognise<'r> = dyn FnMut(Candidate, &[u8]) -> bool + 'r;
 
 impl<'t> Pages<'t> {
@@ -32,13 +32,13 @@ impl<'t> Pages<'t> {
         Ok(free)
     }
 
-    /// The same pages, of which those with these ascending numbers can't be read.
+    /// Returns this reader with the pages in `numbers`, which must be sorted, marked as unreadable.
     pub(crate) fn without(mut self, numbers: &'t [u64]) -> Self {
         self.hidden = Some(numbers);
         self
     }
 
-    /// Offers all that may be a value under a key of 32 bytes, in all pages that can be read.
+    /// Calls `recognise` with every byte range, in any readable page, that could be the value of a 32-byte key.
     pub(crate) fn carve(&self, recognise: &mut Recognise<'_>) {
         let (reader, mut next) = (self.reader(), 2);
         while next < self.roots.written_pages {
@@ -56,7 +56,7 @@ impl<'t> Pages<'t> {
     }
 }
 
-/// Tries every place where a node may begin, because the page's count and offsets may be what is damaged.
+/// Tries every offset at which an LMDB node may begin, because the page's count and offsets may be corrupt.
 fn carve_leaf(reader: Reader<'_>, page: &[u8], recognise: &mut Recognise<'_>) {
     let upper = usize::from(half(page, 14) & !1);
     let mut at = if (PAGE_HEAD_BYTES..page.len()).contains(&upper) { upper } else { PAGE_HEAD_BYTES };

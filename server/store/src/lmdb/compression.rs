@@ -24,13 +24,14 @@ use crate::{
     format::compressed::{Compressed, Encoder},
 };
 
-/// No space is reserved for dictionaries, so they are added only while the disk has this much that is not reserved.
+/// Minimum unreserved disk space for adding a dictionary, because no space is reserved for dictionaries.
 const SPARE_BYTES: u64 = 4 << 20;
 
-/// A dictionary needs adjacent pages, which only the end of the file is sure to have. This is enough for eight.
+/// Minimum unused space at the end of the memory map for adding a dictionary: enough for eight. A dictionary needs
+/// contiguous pages, which are guaranteed only there.
 const TAIL_BYTES_MIN: u64 = 256 << 10;
 
-/// A change as LMDB gets it: the table, the key, and the value unless the key is deleted.
+/// A change as it is passed to LMDB: the table, the key, and the value (`None` for a delete).
 pub(crate) type StoredChange<'c> = (&'static str, Cow<'c, [u8]>, Option<Cow<'c, [u8]>>);
 
 /// The changes of one bucket.
@@ -38,14 +39,14 @@ pub(crate) type StoredChange<'c> = (&'static str, Cow<'c, [u8]>, Option<Cow<'c, 
 struct BucketChanges {
     /// The positions of the records to compress.
     records: Vec<usize>,
-    /// The compressed records that are overwritten or removed.
+    /// The sizes of the compressed records that are overwritten or removed.
     replaced: Usage,
-    /// Whether its values may be sampled for a dictionary.
+    /// Whether the bucket's values may be sampled to train a dictionary.
     is_selected: bool,
     has_damaged_copy: bool,
 }
 
-/// Notes which buckets are compressed in a file that was just opened. If its metadata entries can't be read, nothing
+/// Records which buckets are compressed in a file that was just opened. If its metadata entries can't be read, nothing
 /// can be written to it either.
 pub(super) fn open(tables: &impl Journalled) {
     let buckets = Pages::mapped(tables).ok().and_then(|pages| dictionaries::buckets(&pages).ok());

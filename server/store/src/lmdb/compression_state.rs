@@ -14,28 +14,29 @@ use zstd::zstd_safe::DDict;
 
 use crate::format::compressed::eligible;
 
-/// Four pages, less the headers. Twice as much shrinks JSON values by only 2% more.
+/// Dictionary size: four pages, less the headers. Twice as much shrinks JSON values by only 2% more.
 const DICTIONARY_BYTES: usize = (16 << 10) - 64;
 
-/// A bucket with less data would not win back the space of its dictionary.
+/// Minimum sample size for training. For a bucket with less data, a dictionary would take more space than it saves.
 const SAMPLE_BYTES_MIN: usize = if cfg!(test) { 8 << 10 } else { 128 << 10 };
 
-/// Training on this much takes some tens of milliseconds, and more gains nothing.
+/// Maximum sample size. Training on this much takes tens of milliseconds, and more does not improve the dictionary.
 const SAMPLE_BYTES_MAX: usize = 256 << 10;
 
-/// A dictionary helps only with the beginning of a long value.
+/// Maximum bytes sampled per value, because a dictionary helps only with the beginning of a long value.
 const SAMPLED_VALUE_BYTES_MAX: usize = 4 << 10;
 
-/// The samples of all buckets of a file: enough for 16 at a time.
+/// Maximum total size of a file's samples: enough for 16 buckets at a time.
 const SAMPLES_BYTES_MAX: usize = 2 << 20;
 
-/// Older samples are dropped first, so that idle buckets do not keep others from being sampled.
+/// Samples older than this are evicted first, so that idle buckets do not keep others from being sampled.
 const SAMPLE_STALE_AFTER: Duration = Duration::from_secs(600);
 
-/// After a training, checkpoints do none for this multiple of its duration.
+/// After training a dictionary, checkpoints (memtable flushes) skip training for this multiple of the time that it
+/// took.
 const TRAINING_PAUSE_FACTOR: u32 = 9;
 
-/// About 22 MiB. Beyond that, decoding a dictionary again takes some microseconds.
+/// Maximum number of cached dictionaries (about 22 MiB). Decoding an evicted one again takes a few microseconds.
 const CACHED_DICTIONARIES_MAX: usize = 512;
 
 type Buckets = Arc<BTreeSet<String>>;
@@ -43,11 +44,11 @@ type Dictionary = Arc<DDict<'static>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct CompressionState {
-    /// Shared with the copies that replace the file.
+    /// The buckets to compress. Shared with the compacted copies that replace the file.
     selection: OnceLock<Arc<Mutex<Selection>>>,
     /// The buckets that have had compressed records in the file.
     stored: Mutex<Buckets>,
-    /// The buckets that a copy compresses even if they are not selected.
+    /// The buckets that a compacted copy keeps compressed even if they are not selected.
     pub(super) kept: OnceLock<Buckets>,
     /// The buckets whose dictionary the next transaction copies, because a scrub found it damaged.
     damaged: Mutex<BTreeSet<String>>,
@@ -60,7 +61,7 @@ pub(crate) struct Selection {
     /// Whether the format of the directory allows compression.
     pub(crate) is_allowed: bool,
     pub(crate) requested: Option<Buckets>,
-    /// Those that were compressed when the file was opened. They apply until there is a request.
+    /// The buckets that were compressed when the file was opened. They apply until `requested` is set.
     initial: Buckets,
 }
 

@@ -18,12 +18,13 @@ pub(crate) struct Cursor<'p> {
     pub(super) reader: Reader<'p>,
     pub(super) tree: Tree,
     /// The pages from the root down, each with the position in it; empty in an empty tree. In a leaf, the position may
-    /// be behind the last node.
+    /// be past the last node.
     pub(super) path: Vec<(Page<'p>, usize)>,
 }
 
 impl<'p> Cursor<'p> {
-    /// At the first entry from `key` on in the leaf that `key` leads to, or at the end of that leaf.
+    /// Positions a cursor at the first entry at or after `key` in the leaf that covers `key`, or at the end of that
+    /// leaf.
     pub(super) fn seek(reader: Reader<'p>, tree: Tree, key: &[u8]) -> Result<Self> {
         let mut cursor = Self::above_root(reader, tree);
         while !cursor.is_in_leaf() {
@@ -49,8 +50,8 @@ impl<'p> Cursor<'p> {
         self.reader.value(leaf, &leaf.node(at)?)
     }
 
-    /// The last entry before the key that was sought, and the first from that key on. Fails unless the pages prove that
-    /// there is none between them. Their keys may still be damaged.
+    /// Returns the last entry before the sought key, and the first at or after it. Fails unless the pages prove that
+    /// the two are adjacent. Their keys may still be damaged.
     pub(crate) fn neighbours(&self) -> Result<[Option<Self>; 2]> {
         let Some((leaf, at)) = self.path.last() else { return Ok([None, None]) };
         if *at == 0 || *at == leaf.count {
@@ -88,7 +89,7 @@ impl<'p> Cursor<'p> {
         self.for_each(|cursor| Ok(visit(cursor.key()?.unwrap_or_default(), &cursor.value()?)))
     }
 
-    /// The same with the cursor at each entry. All pages are checked.
+    /// Like `walk`, but passes the cursor to `visit` at each entry. All pages are checked.
     pub(super) fn for_each(mut self, mut visit: impl FnMut(&Self) -> Result<ControlFlow<()>>) -> Result<bool> {
         self.check_path()?;
         // A damaged key of a branch may have led the search past the leaf where it belongs.

@@ -17,13 +17,14 @@ use zstd::zstd_safe::{self, DDict};
 use super::{cursor::Cursor, metadata::metadata_content, page::Result, pages::Pages, schema::METADATA};
 use crate::format::compressed::Compressed;
 
-/// Sorts after all other metadata entries, so that no lookup of those meets a damaged dictionary.
+/// Name prefix of the entries above. It sorts after all other metadata entries, so that looking those up never touches
+/// a damaged dictionary.
 pub(super) const PREFIX: &str = "zstd/";
 
-/// One damaged page must not make thousands of records unreadable.
+/// Number of copies of each dictionary, so that one damaged page does not make thousands of records unreadable.
 pub(super) const COPIES: usize = 2;
 
-/// What the compressed records of a bucket take in a file.
+/// The uncompressed and the stored size of a bucket's compressed records in one file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) plain_bytes: u64,
@@ -33,7 +34,7 @@ pub(crate) struct Usage {
 /// The copies of a bucket's dictionaries.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// The metadata entries of all, including the damaged ones.
+    /// The metadata entry names of all copies, including the damaged ones.
     pub(super) names: Vec<String>,
     pub(super) sound: Vec<Vec<u8>>,
 }
@@ -42,7 +43,8 @@ pub(super) struct Copies {
 pub(crate) fn unpack<'r>(pages: &Pages<'_>, stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
     let Some(compressed) = Compressed::parse(stored) else { return record::unpack(stored, record) };
     let dictionary = compressed.dictionary_id().zip(bucket_name(compressed.bucket())).and_then(|(id, bucket)| {
-        // A reader that hides other pages may find other copies.
+        // A reader that excludes a different set of pages may find different copies, so it does not cache or trust a
+        // failed lookup.
         pages.roots.dictionaries.get(bucket, id, pages.hidden.is_none(), || {
             let sound = copies(pages, bucket).ok()?.sound;
             DDict::try_create(sound.iter().find(|copy| zstd_safe::get_dict_id_from_dict(copy) == Some(id))?)
@@ -52,13 +54,13 @@ pub(crate) fn unpack<'r>(pages: &Pages<'_>, stored: &[u8], record: &'r mut Vec<u
     Some(record)
 }
 
-/// The record that is stored as these bytes, in `buffer` if they are packed or compressed.
+/// Decodes a stored record, using `buffer` if it is packed or compressed.
 pub(crate) fn unpacked<'r>(pages: &Pages<'_>, stored: &'r [u8], buffer: &'r mut Vec<u8>) -> &'r [u8] {
     unpack(pages, stored, buffer).unwrap_or(stored)
 }
 
-/// The buckets that lack a sound copy. Readers load dictionaries from the file again, so that a scrub then finds the
-/// records that a restart would lose.
+/// Returns the buckets that lack an intact copy of a dictionary. Also makes readers reload dictionaries from the file,
+/// so that a scrub finds the records that would be unreadable after a restart.
 pub(crate) fn scrub(pages: &Pages<'_>) -> Result<BTreeSet<String>> {
     pages.roots.dictionaries.clear();
     let mut buckets = buckets(pages)?;

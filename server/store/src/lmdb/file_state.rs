@@ -12,7 +12,7 @@ use std::{
 use super::compression_state::{CompressionState, DictionaryCache};
 use crate::{error::PageError, format::key::Key};
 
-/// The most changed keys by which a compaction may fall behind: some tens of megabytes of memory.
+/// Maximum number of changed keys by which a compaction may fall behind. They take tens of megabytes of memory.
 const CHANGED_KEYS_MAX: usize = 1 << 19;
 
 /// Entries that were written or deleted, each as its table and key.
@@ -21,9 +21,9 @@ pub(crate) type ChangedKeys = BTreeSet<(&'static str, Key)>;
 /// The remembered state of an open file, against which later corruption is detected.
 #[derive(Debug, Default)]
 pub(crate) struct FileState {
-    /// What was wrong when it was opened.
+    /// The corruption that was found when the file was opened.
     pub(crate) findings: Findings,
-    /// The roots of the last commit. They are read once, right after it.
+    /// The B-tree roots of the last commit. They are read once, right after the commit.
     pub(super) roots: RwLock<Option<Arc<Roots>>>,
     pub(super) seal: Mutex<Option<Seal>>,
     /// Whether a compacted copy has taken the file's place. Open snapshots may still read the file.
@@ -39,7 +39,7 @@ pub(crate) struct FileState {
 #[derive(Debug)]
 pub(super) struct Seal {
     pub(super) transaction: u64,
-    /// Covers the headers and the table of tables.
+    /// Checksum of the header pages and of LMDB's main database (the table of tables).
     pub(super) checksum: u64,
     pub(super) free: FreeList,
 }
@@ -53,13 +53,14 @@ pub(super) struct FreeList {
     pub(super) bitmap: Vec<u64>,
 }
 
-/// Where the trees of one transaction begin.
+/// The B-tree roots as of one transaction.
 #[derive(Debug)]
 pub(super) struct Roots {
     pub(super) transaction: u64,
     /// The number of pages, free ones included.
     pub(super) pages: u64,
-    /// How many of them the file has: LMDB does not write a page that a transaction has taken and freed again.
+    /// Number of pages actually in the file. LMDB does not write a page that a transaction has allocated and freed
+    /// again.
     pub(super) written_pages: u64,
     pub(super) free: Tree,
     pub(super) main: Tree,
@@ -67,7 +68,7 @@ pub(super) struct Roots {
     pub(super) dictionaries: DictionaryCache,
 }
 
-/// Where the pages of a table begin.
+/// The root of a table's B-tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tree {
     pub(crate) depth: u16,

@@ -23,18 +23,18 @@ const SEARCHED_ENTRIES_PER_PAGE: u64 = 60;
 const CHANGED: PageError = PageError::Content("the free page list has changed since the last commit");
 const MALFORMED: PageError = PageError::Content("the list of free pages is malformed");
 
-/// The most pages that a transaction takes from the list and adds to it.
+/// Upper bounds on the pages that a transaction takes from the list and adds to it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PageDemand {
     pub(super) allocated: u64,
-    /// The allocated pages that belong to values of several pages.
+    /// Number of allocated pages that belong to multi-page values, and so must be contiguous.
     pub(super) adjacent: u64,
     pub(super) freed: u64,
 }
 
 struct Entry<'p> {
     transaction: u64,
-    /// Also covers the location of the overflow pages.
+    /// Checksum of the entry, including the location of its overflow pages.
     checksum: u64,
     overflow_pages: u64,
     list: Cow<'p, [u8]>,
@@ -52,8 +52,8 @@ impl FreeList {
         self.bitmap.get((page / 64) as usize).is_some_and(|word| word >> (page % 64) & 1 == 1)
     }
 
-    /// Verifies the entries that a transaction can use, the one after them, and the last. Returns the key of the one
-    /// after them and a cursor there; `None` if the transaction can use all.
+    /// Verifies the entries that a transaction can use, the first entry beyond them, and the last entry. Returns the
+    /// key of that first unusable entry and a cursor at it; `None` if the transaction can use all entries.
     pub(super) fn check<'p>(&self, pages: &'p Pages<'_>, demand: PageDemand) -> Result<Option<(u64, Cursor<'p>)>> {
         let last = last_entry(pages)?;
         if last.as_ref().map(|last| (&last.transaction, &last.checksum)) != self.checksums.last_key_value() {

@@ -20,15 +20,15 @@ use super::{
 };
 use crate::error::PageError;
 
-/// The pages that a commit copies in the table of tables and at both ends of the free list.
+/// Number of pages that a commit copies in the table of tables and at both ends of the free list.
 const COMMIT_PAGES: u64 = 32;
 
 /// A transaction that has passed the checks.
 #[must_use]
 pub(crate) struct CheckedWrite<'t> {
-    /// The commit before it. LMDB keeps those pages during the transaction anyway.
+    /// The pages as of the previous commit, which LMDB retains during the transaction anyway.
     before: Pages<'t>,
-    /// The first entry of the free list that it can't use.
+    /// The key of the first free list entry that the transaction can't use.
     boundary: Option<u64>,
 }
 
@@ -36,14 +36,14 @@ pub(crate) struct CheckedWrite<'t> {
 #[derive(Default)]
 struct CheckedPages {
     pages: FxHashSet<u64>,
-    /// Those whose siblings were checked, too.
+    /// The checked pages whose siblings were checked too.
     with_siblings: FxHashSet<u64>,
-    /// The pages of old values, other than the first of each.
+    /// Number of overflow pages of the old values, not counting the first page of each.
     overflow_pages: u64,
 }
 
-/// Checks what a transaction will use that makes these changes: each is a table, a key, and the length of the new value
-/// unless the key is deleted.
+/// Checks the pages that a transaction with these changes will touch. Each change is a table, a key, and the length of
+/// the new value (`None` for a delete).
 pub(crate) fn check_before_write<'t, 'c, T: Journalled>(
     tables: &'t T,
     changes: impl Iterator<Item = (&'static str, &'c [u8], Option<usize>)>,

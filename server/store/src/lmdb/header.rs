@@ -17,9 +17,9 @@ use crate::error::OpenError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) page_bytes: u64,
-    /// The last page according to the header in use.
+    /// The last page number, according to the active header.
     pub(crate) last_page: u64,
-    /// The number of the page in use: 0 or 1.
+    /// The page number of the active header: 0 or 1.
     pub(crate) in_use: u64,
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn read(path: &Path, file: &File) -> Result<Header, OpenError> {
     if even.page_bytes != odd.page_bytes {
         return Err(damaged("its two copies disagree about the page size"));
     }
-    // Commits write the two pages in turn, so their transactions are neighbours; before the first one both are 0.
+    // Commits write the two pages alternately, so their transaction IDs are consecutive; initially both are 0.
     let is_odd_newer = even.transaction < odd.transaction;
     let (older, newer, newer_page) = if is_odd_newer { (&even, &odd, &odd_page) } else { (&odd, &even, &even_page) };
     let neighbours = newer.transaction - older.transaction == 1 || newer.transaction == 0;

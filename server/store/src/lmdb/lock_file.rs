@@ -15,20 +15,20 @@ use std::{
 
 use crate::{disk::filesystem, error::OpenError};
 
-/// The most snapshots at a time. Each worker has one per shard, and background work has a few. LMDB's default of 126 is
-/// too small for that, and each reader costs only 64 bytes.
+/// Maximum number of concurrent snapshots. Each worker has one per shard, and background work has a few. LMDB's default
+/// of 126 is too small for that, and each reader costs only 64 bytes.
 pub(crate) const READERS_MAX: u32 = 2048;
 
 const REGION_FILE: &str = "lock.mdb";
 
-/// LMDB takes 64 bytes per reader and less than a page for the table's head. It allows more readers if the file is
-/// longer.
+/// Size of the lock file. LMDB takes 64 bytes per reader and less than a page for the header, and allows more readers
+/// if the file is longer.
 const REGION_BYTES: usize = READERS_MAX as usize * 64 + 4096;
 
 /// The lock file of an environment. To be kept until the environment is open.
 #[derive(Debug)]
 pub(crate) struct ReaderTable {
-    /// The link by which LMDB finds a file in memory, and that file.
+    /// If the lock file is kept in memory: the symlink through which LMDB opens it, and the file itself.
     link: Option<(PathBuf, File)>,
 }
 
@@ -54,7 +54,8 @@ impl Drop for ReaderTable {
     }
 }
 
-/// The file is written, not only allocated: a file system may need space to record that an allocated page was written.
+/// Reserves the lock file on disk. It is written, not only allocated, because a file system may need space to record
+/// that an allocated page was written.
 fn on_disk(path: &Path) -> io::Result<()> {
     if path.is_symlink() {
         // The link is left from a process that was killed while it opened the directory on another file system.

@@ -20,7 +20,7 @@ use super::file_state::FileState;
 pub(crate) struct Mapping {
     /// The start address and the exclusive end.
     addresses: Option<(usize, usize)>,
-    /// The data file. After a compaction it is no longer where the environment was opened.
+    /// The data file's path. After a compaction, it differs from the path at which the environment was opened.
     pub(crate) path: PathBuf,
     pub(crate) page_bytes: usize,
     pub(crate) state: Arc<FileState>,
@@ -45,7 +45,7 @@ impl Mapping {
                 let mut fields = line.strip_suffix(file)?.split_whitespace();
                 let (first, end) = fields.next()?.split_once('-')?;
                 let is_start = fields.nth(1)?.bytes().all(|digit| digit == b'0');
-                // With more fields, the path is only the end of another file's.
+                // If there are more fields, the match is only the suffix of another file's path.
                 let is_file = fields.count() == 2;
                 let addresses = (usize::from_str_radix(first, 16).ok()?, usize::from_str_radix(end, 16).ok()?);
                 let is_new = other.is_none_or(|other| other.addresses != Some(addresses));
@@ -55,20 +55,20 @@ impl Mapping {
         Self { addresses, path: file.to_owned(), page_bytes, state }
     }
 
-    /// Finds the mapping of the same file in an environment that was opened beside this one's.
+    /// Finds the mapping of the same file in a second environment, which was opened while this one is still open.
     pub(crate) fn reopened(&self, env: &Env<WithoutTls>) -> Self {
         let found = Self::of(env, &self.path, Arc::clone(&self.state), Some(self));
         // Unless the first mapping is known, the two can't be distinguished.
         Self { addresses: self.addresses.and(found.addresses), ..found }
     }
 
-    /// `_env` must be the environment that this mapping was found for.
+    /// Returns the mapped memory. `_env` must be the environment that this mapping was found for.
     pub(crate) fn memory<'e>(&self, _env: &'e Env<WithoutTls>) -> Option<Memory<'e>> {
         self.addresses.map(|(first, end)| Memory { first, end, env: PhantomData })
     }
 
-    /// Where in the file a value of LMDB begins, and the length of a page; `None` if that is unknown, or a transaction
-    /// has the value in memory.
+    /// Returns the file offset of an LMDB value, and the page size. `None` if the mapping is unknown, or if the value
+    /// is in a transaction's dirty pages.
     pub(crate) fn place(&self, value: &[u8]) -> Option<(u64, u64)> {
         let ((first, end), start) = (self.addresses?, value.as_ptr() as usize);
         (first..end).contains(&start).then(|| ((start - first) as u64, self.page_bytes as u64))

@@ -3,11 +3,12 @@
 
 use super::{page::Result, pages::Pages};
 
-/// A level with more pages than this is not read. Its first keys already divide the tree into shares of under 0.4 %.
+/// Maximum number of pages in a B-tree level that is read. The first keys of a larger level's pages already divide the
+/// tree into parts of under 0.4 %.
 const LEVEL_PAGES_MAX: usize = 256;
 
 impl Pages<'_> {
-    /// Ascending keys that divide a table into parts of about as many pages each. The first key is empty.
+    /// Returns ascending keys that divide a table into parts with about equal page counts. The first key is empty.
     pub(crate) fn outline(&self, table: &str) -> Result<Vec<Vec<u8>>> {
         let (tree, reader) = (self.table(table)?, self.reader());
         let mut level = vec![(Vec::new(), tree.root)];

@@ -24,11 +24,11 @@ use crate::{
     },
 };
 
-/// The longest record that is packed. A block fits seven of them; with fewer, it could not be kept fuller than LMDB's
-/// pages.
+/// Maximum length of a record that is packed. A block fits seven of them; with fewer, blocks could not be kept fuller
+/// than LMDB's pages.
 pub(super) const SHORT_BYTES_MAX: usize = 512;
 
-/// A scan reads an increasing number of blocks at once, up to this.
+/// Maximum number of blocks that a scan reads at once. Its readahead grows up to this.
 const BLOCKS_AT_ONCE_MAX: usize = 64;
 
 const DAMAGED_BLOCK: PageError = PageError::Content("a block of records is damaged");
@@ -36,15 +36,15 @@ const DAMAGED_BLOCK: PageError = PageError::Content("a block of records is damag
 /// A record as it is stored.
 type StoredRecord<'p> = Cow<'p, [u8]>;
 
-/// The records of blocks, read ahead of a walk.
+/// Records that were read from blocks ahead of a scan.
 struct BlockReadAhead<'s, 't> {
     pages: &'s Pages<'t>,
-    /// The keys of those that were read and not visited yet, each with the length of its record in `records`, from `at`
-    /// on.
+    /// The keys of the records not yet visited, each with the length of its record. The records are in `records`, from
+    /// offset `at`.
     keys: VecDeque<(BlockKey, usize)>,
     records: Vec<u8>,
     at: usize,
-    /// From which key to read on; `None` at the end. An error counts only when the walk gets there.
+    /// The key at which reading continues; `None` at the end. An error is reported only when the scan reaches it.
     rest: Option<Result<Vec<u8>, PageError>>,
     /// The last key of the block that was read last.
     last: Option<BlockKey>,
@@ -62,8 +62,8 @@ pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
         return Ok(Some(short));
     }
     for neighbour in long.neighbours()?.into_iter().flatten() {
-        // Keys are hashes, so only one that resembles this key can be what damage has left of it. That saves reading
-        // the others.
+        // Keys are hashes, so only a neighbouring key that resembles this one can be a corrupted form of it. The others
+        // need not be read.
         let other = neighbour.key()?.unwrap_or_default();
         if other.chunks(4).zip(key.chunks(4)).any(|(left, right)| left == right) {
             let claimed = claimed_key(&neighbour.value()?);
@@ -75,7 +75,7 @@ pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
     Ok(None)
 }
 
-/// The same among the short records, with a cursor that has sought the key in the table of blocks.
+/// Like `find`, for packed records only. `cursor` must have sought the key in the `blocks` table.
 pub(crate) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Option<StoredRecord<'p>>, PageError> {
     if cursor.key()?.is_some()
         && let ControlFlow::Break(found) = ask_block(cursor, key)?

@@ -42,7 +42,7 @@ type Change = (BlockKey, Option<Range<usize>>);
 type StoredBlock<'t> = (&'t [u8], &'t [u8]);
 
 impl RecordChanges {
-    /// Changes the table `records` at once, and takes note of what becomes of the blocks.
+    /// Applies a change to the `records` table immediately, and queues the matching change to the blocks.
     pub(crate) fn add<T: Journalled>(
         &mut self,
         tables: &T,
@@ -67,7 +67,7 @@ impl RecordChanges {
         Ok(())
     }
 
-    /// Changes the blocks, and the count of their records.
+    /// Applies the queued changes to the blocks, and updates the count of their records.
     pub(crate) fn finish<T: Journalled>(self, tables: &T, transaction: &mut RwTxn<'_>) -> heed::Result<()> {
         if self.changes.is_empty() {
             return Ok(());

@@ -12,7 +12,8 @@ pub(super) const PAGE_HEAD_BYTES: usize = 16;
 pub(super) const NODE_HEAD_BYTES: usize = 8;
 const POINTER_BYTES: usize = 8;
 
-/// A stored page has no flag other than its kind. With the "dirty" flag, LMDB would write into its read-only map.
+/// Page flags. A stored page must have no flag other than its kind: with the "dirty" flag, LMDB would write into its
+/// read-only map.
 pub(super) const PAGE_BRANCH: u16 = 0x01;
 const PAGE_LEAF: u16 = 0x02;
 const PAGE_OVERFLOW: u16 = 0x04;
@@ -20,7 +21,7 @@ const PAGE_OVERFLOW: u16 = 0x04;
 pub(super) const NODE_LARGE: u16 = 0x01;
 const NODE_TABLE: u16 = 0x02;
 
-/// The pages of a longer value are requested all at once, instead of being faulted in one by one.
+/// The pages of a value longer than this are prefetched all at once, instead of being faulted in one by one.
 const LONG_VALUE_BYTES: usize = 8 << 10;
 
 pub(super) type Result<T, E = PageError> = std::result::Result<T, E>;
@@ -29,21 +30,21 @@ pub(super) type Result<T, E = PageError> = std::result::Result<T, E>;
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'p> {
     pub(super) file: &'p File,
-    /// Without it, pages are copied with plain reads.
+    /// The file's memory map. If it is `None`, pages are copied with plain reads.
     pub(super) map: Option<Memory<'p>>,
     pub(super) page_bytes: usize,
-    /// No page from this one on is in use.
+    /// Exclusive upper bound of the page numbers in use.
     end: u64,
     /// Pages that may be old copies, in ascending order. They are not read.
     pub(super) suspects: &'p [u64],
 }
 
-/// A branch or leaf page with a valid head.
+/// A branch or leaf page with a valid header.
 #[derive(Clone)]
 pub(super) struct Page<'p> {
     pub(super) number: u64,
     pub(super) is_branch: bool,
-    /// At least 1.
+    /// Number of nodes in the page; at least 1.
     pub(super) count: usize,
     bytes: Cow<'p, [u8]>,
     upper: usize,
@@ -57,7 +58,7 @@ pub(super) struct Node<'n> {
     value_at: usize,
 }
 
-/// The limits for all keys below a page: from the first on, and less than the second.
+/// The inclusive lower and the exclusive upper bound of all keys in a page's subtree.
 pub(super) type KeyBounds<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'p> Reader<'p> {

@@ -46,13 +46,14 @@ const LAST_PAGE_AT: usize = PAGE_HEAD_BYTES + 120;
 const TRANSACTION_AT: usize = PAGE_HEAD_BYTES + 128;
 const HEADER_BYTES: usize = TRANSACTION_AT + 8;
 
-/// How often the newest header may change while it is read. It changes once per commit and is read in microseconds.
+/// Maximum number of attempts to read the newest header while it keeps changing. It changes once per commit and is read
+/// in microseconds.
 const ATTEMPTS_MAX: usize = 1_000;
 
 /// The pages of an environment as one transaction sees them.
 pub(crate) struct Pages<'t> {
     source: Source<'t>,
-    /// Pages that are not read, in place of the file's suspects.
+    /// Page numbers that must not be read. If set, it replaces the file's own list of suspect pages.
     pub(super) hidden: Option<&'t [u64]>,
     pub(super) roots: Arc<Roots>,
     /// While it is open, LMDB does not reuse the pages that it sees. `None` if LMDB does not have the file open.
@@ -62,7 +63,7 @@ pub(crate) struct Pages<'t> {
 /// How pages are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// From the map of the file: for single entries and groups.
+    /// Through the memory map: for point lookups and small ranges.
     Mapped,
     /// With plain reads: for whole ranges, which should not stay in the memory of the process.
     Copied,
@@ -97,12 +98,12 @@ impl<'t> Pages<'t> {
         Self::borrowed(tables, Access::Mapped)
     }
 
-    /// The same with [`Access::Copied`].
+    /// Like `mapped`, but with [`Access::Copied`].
     pub(crate) fn copied<T: Journalled>(tables: &'t T) -> heed::Result<Self> {
         Self::borrowed(tables, Access::Copied)
     }
 
-    /// The same for tables that a compaction may replace meanwhile: the pages keep them open.
+    /// Returns the pages as of the last commit, and keeps the tables open even if a compaction replaces them meanwhile.
     pub(crate) fn shared<T: Journalled + 't>(tables: Arc<T>, access: Access) -> heed::Result<Self> {
         let (roots, transaction) = last_commit(&*tables, || tables.env().clone().static_read_txn())?;
         Ok(Self { source: Source::Shared(tables, access), hidden: None, roots, _transaction: Some(transaction) })

@@ -33,13 +33,15 @@ pub(crate) const CHANGES: &str = "changes";
 pub(crate) const TREES: &str = "trees";
 pub(crate) const METADATA: &str = "stamps";
 
-/// In the table of trees, keys that begin with this byte or a higher one belong to indexes.
+/// In the `trees` table, keys that begin with this byte or a higher one belong to indexes.
 pub(crate) const INDEXES: u8 = FEEDS + 1;
 
-/// Those that begin with this byte, the first after the tree nodes, belong to the feed's logs.
+/// First key byte of the change feed logs in the `trees` table. It is the first value after those of the Merkle tree
+/// nodes.
 pub(crate) const FEEDS: u8 = 65;
 
-/// Those with this prefix belong to the expiry index. No log has such a name, so release 0.3.0 never reads them.
+/// Key prefix of the expiry index in the `trees` table. No log has such a name, so release 0.3.0 never reads these
+/// keys.
 pub(crate) const EXPIRY: [u8; 2] = [FEEDS, u8::MAX];
 
 /// The metadata entry of a shard with the position at which it was closed.
@@ -48,7 +50,8 @@ pub(crate) const METADATA_CLOSED: &str = "closed";
 /// The metadata entry of a shard with the number of records in its blocks. It is created together with their table.
 pub(crate) const METADATA_IN_BLOCKS: &str = "blocked";
 
-/// A value that shrinks by more than this, an eighth of a page, may leave its page too empty.
+/// A value that shrinks by more than this (an eighth of a page) is deleted and reinserted, so that LMDB merges
+/// underfull pages.
 const SHRINK_BYTES: usize = 512;
 
 /// The key of a partition's row. When the number of partitions is doubled, the new rows are sorted after the old ones.

@@ -31,35 +31,35 @@ use crate::{
 const STEP_BYTES_MAX: u64 = 64 << 20;
 const STEP_BYTES_MIN: u64 = 1 << 20;
 
-/// A disk with this much free space for each shard, besides several times what its next transaction can need, is not
-/// about to be full: nothing is reserved there, and its free space is not measured for every group.
+/// Free disk space per shard, on top of several times the worst case of its next transaction, above which the disk
+/// counts as ample. Nothing is reserved then, and free space is not measured for every group commit.
 const HEADROOM_BYTES: u64 = 1 << 30;
 const HEADROOM_FACTOR: u64 = 4;
 
-/// How long a measurement of such a disk stays valid: other programs write less than [`HEADROOM_BYTES`] in that time.
+/// How long a measurement of an ample disk stays valid: other programs write less than [`HEADROOM_BYTES`] in that time.
 const MEASURED_MAX: Duration = Duration::from_millis(100);
 
-/// Pages that a commit needs besides those of its writes: LMDB's list of free pages, the table of tables, the partition
-/// rows, the log's end and beginning, a stored tree node.
+/// Pages that a commit needs in addition to those of its writes: for LMDB's free list and table of tables, partition
+/// metadata, both ends of the Merkle change log, and a stored tree node.
 const COMMIT_OVERHEAD_PAGES: u64 = 16;
 
-/// Deletes that share a transaction when the disk is nearly full: few enough to fit, enough to free space.
+/// Number of deletes per transaction when the disk is nearly full: few enough to fit, enough to free space.
 pub(crate) const DELETES_AT_ONCE: usize = 4;
 
-/// Every other write leaves space for this many transactions of deletes: pages that one of them frees can be used by
-/// the third after it.
+/// Number of delete transactions for which all other writes must leave space. Pages that a transaction frees are
+/// reusable only by the third transaction after it.
 const DELETES_AHEAD: u64 = 3;
 
-/// Even the smallest group of values needs space for the tree nodes that its commit may store.
+/// Minimum space assumed for a group of puts, because its commit may also store Merkle tree nodes.
 pub(crate) const GROUP_BYTES_MIN: u64 = 16 * NODE_BYTES as u64;
 
 /// A store that is this full is low on space, which leaves time to act before [`SOFT_PERCENT`].
 pub(crate) const LOW_PERCENT: u64 = 75;
 
-/// From this usage on, freed space must show promptly, because caches and logs may shrink until it does.
+/// Usage from which freed space must be accounted for promptly, because caches and logs may keep shrinking until it is.
 const SHORT_PERCENT: u64 = 50;
 
-/// With this much to spare, what one checkpoint frees hardly changes the usage.
+/// Spare capacity above which the space that one checkpoint (memtable flush) frees hardly changes the usage.
 const AMPLE_BYTES: u64 = 16 << 30;
 
 /// How long a refused group is reported unless space is freed: longer than clients and hint delivery wait to retry.
@@ -133,7 +133,7 @@ pub(crate) struct Space {
     allocated_bytes: u64,
     promise: SpaceGuarantee,
     backing: Backing,
-    /// The most that the last group could need.
+    /// The worst-case space requirement of the last group.
     worst_bytes: u64,
     measured: Cell<Option<DiskSpace>>,
 }
@@ -456,9 +456,9 @@ impl SpaceUsage {
         usize::try_from(spare / 2 / (self.depth + 2)).unwrap_or(usize::MAX).max(1)
     }
 
-    /// The most that a transaction with many sorted changes can add to the file: a copy of every page that it changes,
-    /// as many again if all of them are split, a neighbour for each block, the branches above them, and separate pages
-    /// for large values.
+    /// Returns an upper bound on what a transaction with many sorted changes can add to the file: a copy of every page
+    /// that it changes, as many again if all of them are split, a neighbour for each block, the branches above them,
+    /// and separate pages for large values.
     fn checkpoint_bytes(&self, need: &SpaceNeeded) -> u64 {
         let changed = need.writes.min(self.live_bytes / self.page_bytes.max(1));
         let neighbours = need.writes.min(self.blocks);
@@ -471,8 +471,8 @@ impl SpaceUsage {
         pages * self.page_bytes
     }
 
-    /// The most that a group can add to the file: a copy of every page above its keys, but each page only once; a split
-    /// for each write; separate pages for large values.
+    /// Returns an upper bound on what a group can add to the file: a copy of every page above its keys, but each page
+    /// only once; a split for each write; separate pages for large values.
     fn worst_bytes(&self, writes: u64, bytes: u64) -> u64 {
         let live = self.live_bytes / self.page_bytes.max(1);
         let copies = writes.saturating_mul(self.depth + 1).min(live);

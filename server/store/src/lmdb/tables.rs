@@ -21,13 +21,13 @@ use super::{
 };
 use crate::error::{OpenError, PageError};
 
-/// LMDB requires whole pages; this is a multiple of every page size.
+/// Map sizes are rounded to this multiple of every page size, because LMDB requires whole pages.
 const MAP_ROUND_BYTES: u64 = 64 << 10;
 
 const TABLES_MAX: u32 = 8;
 
-/// Zeros after the last page of a file. A damaged offset inside a page may point up to 64 KiB further. Beyond the
-/// file's end that would be a SIGBUS; here it is only a wrong checksum.
+/// Zero padding after the last page of a file. A corrupt offset inside a page may point up to 64 KiB further. Past the
+/// file's end that would raise SIGBUS; within the padding it only fails a checksum.
 const SLACK_BYTES: u64 = 128 << 10;
 
 /// The node's environment, which has only a table of metadata entries.

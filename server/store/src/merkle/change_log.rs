@@ -21,10 +21,11 @@ use crate::{
     wal::{edit::Edit, read_view::ReadError},
 };
 
-/// The most changes in one entry. Two entries of this size fill a page, and a longer one would need overflow pages.
+/// Maximum number of changes per entry. Two entries of this size fill a page, and a longer one would need overflow
+/// pages.
 const ENTRY_CHANGES_MAX: usize = 110;
 
-/// The most entries that one transaction deletes, which takes a few milliseconds.
+/// Maximum number of entries that one transaction deletes, which takes a few milliseconds.
 const DROPS_MAX: usize = 4_096;
 
 const FORMAT: u8 = 1;
@@ -40,8 +41,8 @@ pub(crate) fn append(edit: &mut Edit<'_, Tables>, mut position: u64, changes: &[
     }
 }
 
-/// Deletes entries that contain no change from `needed` on, up to a limit, and never the last entry. All entries have
-/// higher positions than `start`; returns such a position for those that are left.
+/// Deletes a bounded number of entries whose changes all precede position `needed`, but never the last entry. `start`
+/// is an exclusive lower bound on the entries' positions; returns the new bound.
 pub(crate) fn drop_before(edit: &mut Edit<'_, Tables>, start: u64, needed: u64) -> Result<u64, ReadError> {
     let (mut droppable, mut is_last) = (Vec::new(), true);
     edit.walk(CHANGES, &start.to_be_bytes(), &mut |key, _| match position_of(key) {

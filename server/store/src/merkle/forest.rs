@@ -19,17 +19,18 @@ pub(crate) type TreeRange = (PartitionId, TreePath);
 
 #[derive(Debug, Default)]
 pub(crate) struct Forest {
-    /// The number of the last change that the trees contain.
+    /// The shard's position: the sequence number of the last change that the trees include.
     position: u64,
-    /// The numbers of bits that partitions have here: one, unless the number of partitions is being doubled.
+    /// The prefix lengths of the shard's partitions. There is only one, unless the number of partitions is being
+    /// doubled.
     bits: BTreeSet<u8>,
     trees: FxHashMap<PartitionId, MerkleTree>,
-    /// Nodes that differ from their stored copies, the longest outdated first, each with the first change that its copy
-    /// lacks.
+    /// Nodes that differ from their on-disk copies, oldest first, each with the position of the first change that its
+    /// copy lacks.
     stale: VecDeque<(u64, TreeRange)>,
     /// Ranges whose records must be listed and counted.
     uncounted: BTreeSet<TreeRange>,
-    /// Every entry of the change log has a higher position, so that none that was deleted is searched again.
+    /// Exclusive lower bound on the positions in the change log, so that searches skip deleted entries.
     log_start: u64,
 }
 
@@ -40,12 +41,12 @@ pub(crate) struct Checkpoint {
     ranges: Vec<(u64, TreeRange)>,
     /// The first change that the log must still hold once these nodes are stored.
     pub(crate) needed: u64,
-    /// Every entry that the log holds then has a higher position.
+    /// The new lower bound on the positions in the log once these nodes are stored.
     pub(crate) log_start: u64,
 }
 
 impl Forest {
-    /// Empty trees that will receive the changes after a position.
+    /// Creates empty trees that will receive the changes after `position`.
     pub(crate) fn at(position: u64) -> Self {
         Self { position, ..Self::default() }
     }

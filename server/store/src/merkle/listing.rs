@@ -14,7 +14,7 @@ use crate::{
     wal::shared_tables::SharedTables,
 };
 
-/// How often a listing checks the time.
+/// Number of keys that a listing reads between checks of its time limit.
 const KEYS_PER_CLOCK_CHECK: usize = 32;
 
 /// The keys of a range.
@@ -24,8 +24,8 @@ pub(crate) struct Listing {
     pub(crate) keys: Vec<(StoreKey, Option<u128>)>,
     /// The next key, if the listing reached its limit.
     pub(crate) next: Option<StoreKey>,
-    /// A record belongs to another key than the one it is stored under: the key in the page was damaged, and a read of
-    /// the true key finds nothing.
+    /// True if a record is stored under the wrong key: the key in the page was corrupted, so a read of the real key
+    /// finds nothing.
     pub(crate) is_misplaced: bool,
     /// The number of records without a live version, if they were to be counted.
     pub(crate) deleted: u64,
@@ -43,7 +43,7 @@ pub(crate) struct ListingLimits {
 }
 
 impl ListingLimits {
-    /// At most `keys` keys, for the longest time that a snapshot may live.
+    /// Limits a listing to `keys` keys and to the maximum lifetime of a snapshot.
     pub(crate) fn keys(keys: usize) -> Self {
         Self { keys, time: SCAN_TIME_MAX, is_deleted_counted: false }
     }

@@ -9,16 +9,16 @@ use dynamo::{ident::StoreKey, merkle::Change, peer::TreePath, replica::Partition
 use super::listing::{ListingLimits, list};
 use crate::{lmdb::tables::Tables, wal::shared_tables::SharedTables};
 
-/// The records in one piece. Counting them takes less than a millisecond, during which writes wait.
+/// Number of records per piece. Counting them takes less than a millisecond, during which writes wait.
 const PIECE_RECORDS: usize = 256;
 
-/// The longest time for one piece, in case its records are long.
+/// Time limit for counting one piece, in case its records are large.
 const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(crate) struct Recount {
     partition: (u8, u32),
-    /// Counted pieces: the last key and the result by the first key.
+    /// The counted pieces, as a map from each piece's first key to its last key and counts.
     done: BTreeMap<StoreKey, (StoreKey, PartitionCounts)>,
     /// Pieces that are still to be counted, by their first and last key.
     left: Vec<(StoreKey, StoreKey)>,
@@ -27,7 +27,7 @@ pub(crate) struct Recount {
 /// The progress of a count.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RecountStep {
-    /// Pieces are left.
+    /// More pieces remain to be counted.
     Counting,
     /// The exact count of the partition.
     Counted(PartitionCounts),

@@ -34,9 +34,9 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct RecoveredTrees {
     pub(crate) forest: Forest,
-    /// Whether the shard was closed properly, at this position.
+    /// True if the shard was shut down cleanly, with no changes since.
     pub(crate) is_clean: bool,
-    /// What is damaged, if anything is.
+    /// A description of the corruption that was found, if any.
     pub(crate) damage: Option<String>,
 }
 

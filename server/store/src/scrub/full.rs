@@ -20,7 +20,7 @@ use crate::{
     wal::shared_tables::SharedTables,
 };
 
-/// The most damaged keys that a report lists by name. It counts all of them.
+/// Maximum number of damaged keys that a report lists by name. It counts all of them.
 const KEYS_NAMED_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,20 +29,21 @@ pub struct ScrubReport {
     pub sound: u64,
     /// Records that could not be verified.
     pub damaged: u64,
-    /// Records that the rows count but that were not found.
+    /// Number of records that the partition metadata counts but that were not found.
     pub missing: u64,
-    /// Records that no row counts.
+    /// Number of records found in excess of the counts in the partition metadata.
     pub surplus: u64,
-    /// Partitions that contradict their rows, including those where only the sums differ.
+    /// Number of partitions that do not match their metadata, including those where only the digest sums differ.
     pub partitions_wrong: u64,
     pub partitions: u64,
-    /// Partitions whose rows have inexact sums because records were rebuilt; they are about to be counted.
+    /// Number of partitions whose digest sums are inexact because corrupt records were replaced. They await a recount.
     pub partitions_inexact: u64,
     /// Partitions that could not be read, for example because no snapshot was available; their state is unknown.
     pub partitions_unread: u64,
     /// Some of the damaged keys.
     pub damaged_keys: Vec<StoreKey>,
-    /// Problems of pages and rows, or why something could not be read. A partition is not read beyond a damaged page.
+    /// Descriptions of corrupt pages and metadata rows, and of read errors. A partition is not read beyond a damaged
+    /// page.
     pub errors: Vec<String>,
 }
 

@@ -16,15 +16,15 @@ use crate::{
     shard::state::Shard,
 };
 
-/// The most attempts to read a range that keeps changing. A range that has a tree node has few keys, and is read in
-/// well under a millisecond.
+/// Maximum number of attempts to read a range that keeps changing. A range that has a tree node has few keys, and is
+/// read in well under a millisecond.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// The most keys of a range that are compared with the tree. Longer ranges are about to be divided.
+/// Maximum number of keys in a range that is compared with the tree. Larger ranges are about to be split.
 const RANGE_KEYS_MAX: usize = 64 * SCAN_RECORDS_MAX;
 
-/// Adjacent leaves are read together while they have at most this many keys. A leaf that was just divided leaves 256
-/// with four keys each, and searching for each of those would read the same pages many times.
+/// Maximum number of keys in adjacent tree leaves that are read together. Splitting a leaf yields 256 leaves of four
+/// keys each, and seeking to each of them would read the same pages many times.
 const MERGED_KEYS_MAX: u64 = 256;
 
 /// The result of one step.
@@ -41,8 +41,8 @@ pub struct ScrubStep {
 }
 
 impl Shard {
-    /// Whether the tree, the row and the pages agree that a partition has no records. Any doubt is left to the full
-    /// scrub.
+    /// Whether the tree, the metadata row and the LMDB pages agree that a partition has no records. Any doubt is left
+    /// to the full scrub.
     pub(crate) fn is_empty(&self, prefix: u32, bits: u8) -> bool {
         let partition = (bits, prefix);
         let total = self.forest().total(partition);
@@ -59,7 +59,7 @@ impl Shard {
         partition: (u8, u32),
         step: &mut ScrubStep,
     ) -> Result<TreePath, String> {
-        // Anything but a perfect match is judged leaf by leaf.
+        // On any mismatch, check the leaves one by one.
         if let Some((range, expected)) = self.merged_leaves(leaf, partition)
             && let Ok(listing) = list_all(&self.tables, &range, RANGE_KEYS_MAX)
             && listing.unreadable().next().is_none()

@@ -35,15 +35,17 @@ pub struct ScrubProgress {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
-    /// The current pass has verified the records up to here. Unlike a partition number, a key survives a split.
+    /// The last key that the current pass has verified. Unlike a partition number, a key stays valid across a partition
+    /// split.
     cursor: Option<StoreKey>,
     is_requested: bool,
     has_completed: bool,
     /// The current pass has skipped records, so it will not count as a full one.
     has_gaps: bool,
-    /// It has found damaged records. A restart forgets to rebuild them, and so turns this into a gap.
+    /// The current pass has found damaged records. A restart loses their pending repairs, and so turns this into
+    /// `has_gaps`.
     has_damage: bool,
-    /// Counts from the end of the last pass, or from the start of the first.
+    /// Time since the end of the last pass, or since the start of the first.
     age: Option<Age>,
 }
 
@@ -51,7 +53,7 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 struct Age {
     since_wall_ms: u64,
-    /// The uptime of earlier processes; `None` if the age began in this one.
+    /// The uptime accumulated by earlier processes; `None` if the measurement began in this process.
     earlier_uptime_ms: Option<u64>,
     since_tick: Tick,
 }

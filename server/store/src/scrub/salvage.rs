@@ -29,7 +29,7 @@ use crate::{
     wal::commit_log,
 };
 
-/// The folder of the copy, beside the damaged file. One that an interrupted attempt has left is replaced.
+/// The folder of the copy, beside the damaged file. A leftover from an interrupted attempt is replaced.
 const FOLDER: &str = "salvage";
 
 /// The copy is written in transactions of about this size.
@@ -63,7 +63,7 @@ pub(crate) fn salvage(shard: &Shard, journal_end: Position) -> bool {
         fs::rename(folder.join(DATA_FILE), shard.tables.current().env.path().join(DATA_FILE))?;
         Ok(())
     });
-    // What stays is removed by the next attempt.
+    // Any leftovers are removed by the next attempt.
     let _ = fs::remove_dir_all(&folder);
     match &replaced {
         Ok(()) => {

@@ -36,7 +36,7 @@ impl Writer {
             Some(outcome) => outcome,
             None => match self.commit_adoption(wanted) {
                 Ok(()) => return Ok(()),
-                // A node must be able to follow its ring on a full disk, or no client could delete anything.
+                // A node must be able to apply ring changes on a full disk, or no client could delete anything.
                 Err(AbortReason::Full) if self.ballast.release() => match self.commit_adoption(wanted) {
                     Ok(()) => return Ok(()),
                     Err(aborted) => self.outcome_of(aborted),

@@ -31,21 +31,21 @@ const RECORDS_AT_ONCE: usize = 1_024;
 const BYTES_AT_ONCE: usize = 1 << 20;
 const TURN_MAX: Duration = Duration::from_millis(1);
 
-/// Buckets whose sums are stored in one transaction.
+/// Number of bucket sizes stored per transaction.
 const SUMS_AT_ONCE: usize = 2_048;
 
 impl Writer {
-    /// To be called before the first write: finds out whether the stored sums are those of the records.
+    /// Checks whether the stored bucket sizes are up to date. Must be called before the first write.
     pub(super) fn find_bucket_sizes(&mut self) {
         let has_records = self.shard.views().values().any(|row| row.records > 0);
         let Ok((buckets, newest)) = self.shard.counted_buckets() else { return };
         let is_current = if buckets.is_empty() { !has_records } else { newest == self.shard.position() };
-        // Quotas stay in force while only the entries are counted.
+        // Quotas stay in force if only the sizes excluding tombstones need a recount.
         self.shard.has_bucket_sizes.store(is_current, Ordering::Release);
         if is_current && self.shard.has_current_entry_sums(&buckets) {
             self.bucket_sizes_are_stored();
         } else if self.shard.indexes.exists.load(Ordering::Relaxed) {
-            // The release that has left the sums outdated has not kept these indexes current either.
+            // The older release that left the sizes outdated did not maintain the cache buckets' indexes either.
             for bucket in &buckets {
                 self.shard.request(Job::restore(Scope::Cache(Bytes::copy_from_slice(bucket))));
             }
@@ -58,7 +58,7 @@ impl Writer {
         self.shard.has_entry_sizes.store(true, Ordering::Release);
     }
 
-    /// Counts the next records of a shard without sums. Returns whether more are to be counted now.
+    /// Counts the next records of a shard that lacks valid sizes. Returns whether more can be counted now.
     pub(super) fn count_buckets(&mut self) -> bool {
         let CountProgress::UpTo(last, sizes) = &mut self.counted else { return false };
         if *last != Some(LAST_KEY) {

@@ -26,11 +26,11 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// A bucket's metadata entry is named by this prefix and the bucket's name.
+/// Name prefix of a bucket's metadata entry. The bucket's name follows it.
 const PREFIX: &str = "bucket/";
 const ENTRIES_PREFIX: &str = "entries/";
 
-/// The position of a sum that was damaged: the next start recounts.
+/// Sentinel position for a sum that was damaged. It makes the next start recount.
 pub(super) const UNKNOWN: u64 = u64::MAX;
 
 pub(super) const LAST_KEY: StoreKey = StoreKey([0xff; 32]);
@@ -45,12 +45,12 @@ pub(super) struct Sums {
     pub(super) entry_bytes: i64,
 }
 
-/// Which records a recount has reached.
+/// The progress of a recount.
 #[derive(Debug)]
 pub(super) enum CountProgress {
-    /// All, and both sums are stored.
+    /// All records are counted, and both sums are stored.
     All,
-    /// Those up to a key. Their sums are only here.
+    /// The records up to a key are counted. Their sums are only in memory.
     UpTo(Option<StoreKey>, BucketSizes),
 }
 
@@ -66,7 +66,7 @@ impl BucketSizes {
     pub(super) fn replace(&mut self, before: Option<&[u8]>, after: Option<&[u8]>) {
         let bytes = |record: Option<&[u8]>| record.map_or(0, |record| record.len() as i64);
         let entry_bytes = |record: Option<&[u8]>| bytes(record.filter(|record| !record::is_tombstone(record)));
-        // A damaged record may name anything, and is in no sum then.
+        // A damaged record's bucket name may be garbage, in which case no sum includes the record.
         let bucket = after.or(before).and_then(record::bucket).map(bucket_of);
         if let Some(bucket) = bucket.filter(|bucket| is_bucket_name(bucket)) {
             self.add(

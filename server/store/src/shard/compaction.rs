@@ -42,7 +42,7 @@ impl Compactable for Shard {
     }
 
     fn create_copy(directory: &Path, map_bytes: u64, destination: &Path) -> Result<Tables, OpenError> {
-        // Opened again, to get the flags of a shard that serves.
+        // Create the tables, then reopen them with the LMDB flags of a serving shard.
         drop(Tables::create(directory, map_bytes)?);
         let mut tables = Tables::open(directory, map_bytes)?;
         destination.clone_into(&mut tables.mapping.path);

@@ -9,13 +9,14 @@ use std::{
 
 use dynamo::{ident::StoreKey, replica::RecordOutline};
 
-/// The last key that was listed, by the first key of its partition. It is only a hint: a commit may have failed since, or
-/// the partition may have come back.
+/// Maps the first key of each partition to the last key listed for deletion. The cursor is only advisory: a commit may
+/// have failed since, or the partition may have moved back.
 #[derive(Default)]
 pub(super) struct DropCursors(Mutex<BTreeMap<StoreKey, StoreKey>>);
 
 impl DropCursors {
-    /// `most` records of a partition, or fewer only if those are all. `list` returns up to `most` from a key on.
+    /// Returns `most` records of a partition, or fewer only if no more remain. `list` returns up to `most` records from
+    /// a key on.
     pub(super) fn next_records<E>(
         &self,
         first: &StoreKey,
@@ -45,7 +46,8 @@ mod tests {
     const RECORDS: u32 = 10_000;
     const MOST: usize = 64;
 
-    /// Deletes a partition, except in the steps that fail. Returns how many entries were passed, deleted ones included.
+    /// Deletes a partition, except in the steps that fail. Returns how many entries were scanned, deleted ones
+    /// included.
     fn delete_all(fails: impl Fn(usize) -> bool) -> u32 {
         let key = |number: u32| StoreKey(std::array::from_fn(|at| number.to_be_bytes()[at % 4]));
         let mut is_live: BTreeMap<StoreKey, bool> = (0..RECORDS).map(|number| (key(number), true)).collect();

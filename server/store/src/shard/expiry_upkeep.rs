@@ -27,13 +27,13 @@ use crate::{
     wal::{abort_reason::AbortReason, read_view::ReadError},
 };
 
-/// Bounds the size of a commit.
+/// Maximum number of index entries per step, which bounds the size of a commit.
 const STEP_ENTRIES_MAX: usize = 4_096;
 
-/// While writes arrive, a step is followed by a pause of this many times its length.
+/// While writes arrive, a step is followed by a pause of this many times its duration.
 const PAUSE_FACTOR: u32 = 4;
 
-/// From this usage on, a build adds no entries, so that it never makes a store refuse writes.
+/// Disk usage percentage at which an index build stops adding entries, so that it never makes a store refuse writes.
 const BUILD_PERCENT_MAX: u64 = SOFT_PERCENT - 2;
 
 /// A build that finds nothing to index stores its progress this often.
@@ -42,10 +42,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct ExpiryUpkeep {
     /// Where the deletion of an outdated index continues.
     discard_from: Vec<u8>,
-    /// Where the running merge continues, and the slot before which it, or the last one, ends.
+    /// Where the running merge continues. `merge_before` is the time slot before which the running or latest merge
+    /// ends.
     merge_from: Option<Location>,
     merge_before: u32,
-    /// The shard's position at the last step. The busy pause applies if it has changed, and the idle one otherwise.
+    /// The shard's change sequence number at the last step. The busy pause applies if it has advanced, and the idle
+    /// pause otherwise.
     position: u64,
     busy_pause_end: Instant,
     idle_pause_end: Instant,

@@ -17,23 +17,27 @@ use crate::{
     wall_clock,
 };
 
-/// The share of a shard's capacity that the logs of its buckets may take together.
+/// Maximum percentage of a shard's capacity for all of its buckets' logs together.
 const SHARE_PERCENT_MAX: u64 = 10;
 
-/// That share shrinks as the shard's usage nears this percentage, which is below the one at which values are refused.
+/// The logs' share shrinks as the shard's usage nears this percentage, which is below the level at which puts are
+/// refused.
 const YIELDED_PERCENT: u64 = 80;
 
-/// Even a full shard leaves the logs its capacity divided by this, so that consumers that keep up need no reset.
+/// The logs' minimum share is the shard's capacity divided by this, so that consumers that keep up lose no entries even
+/// when the shard is full.
 const KEPT_FRACTION: u64 = 1_024;
 
-/// A trim costs a flush, so it waits this long, unless the logs have grown by an eighth of their limit.
+/// Minimum time between trims, each of which costs a flush. It is ignored if the logs have grown by an eighth of their
+/// limit.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bounds a trim to a few milliseconds.
+/// Maximum number of log blocks deleted per trim, which bounds it to a few milliseconds.
 const TRIM_BLOCKS_MAX: usize = 4_096;
 
 impl Writer {
-    /// Applies new retentions. To be called before a group, so that writes are logged once the node has asked for it.
+    /// Applies new retention settings. Must be called before a group commit, so that writes are logged as soon as a
+    /// feed is enabled.
     pub(super) fn configure_feeds(&mut self) {
         let logs = &self.shard.feed_logs;
         let has_format = self.shard.indexes.is_enabled.load(Ordering::Acquire);
@@ -56,7 +60,7 @@ impl Writer {
         }
     }
 
-    /// Deletes some blocks, if that is due. Returns whether there may be more.
+    /// Deletes a batch of old log blocks, if a trim is due. Returns whether there may be more to delete.
     pub(super) fn trim_feeds(&mut self) -> bool {
         if self.shard.feed_logs.heads().is_empty() {
             return false;
@@ -127,8 +131,8 @@ fn budget(capacity_bytes: u64, used_percent: u64) -> u64 {
     (capacity_bytes / 100 * percent).max(capacity_bytes / KEPT_FRACTION)
 }
 
-/// The most bytes that each log may keep, given its size. Backups enable the log of all buckets, which must not shorten an
-/// application's feed, so the other logs get what they would without it.
+/// Returns the maximum bytes that each log may keep, given its size. Backups enable the log of all buckets, which must
+/// not shorten an application's feed, so the other logs get what they would without it.
 fn shares(mut sizes: Vec<(&[u8], u64)>, capacity_bytes: u64, used_percent: u64) -> Vec<(&[u8], u64)> {
     let is_of_all = |(name, _): &(&[u8], u64)| *name == ALL_BUCKETS.as_bytes();
     sizes.sort_by_key(|(_, bytes)| *bytes);

@@ -31,11 +31,11 @@ use crate::{
 /// The time limit of one step, during which writes wait.
 const TURN_MAX: Duration = Duration::from_millis(10);
 
-/// Tree nodes that are stored in one transaction when a shard is closed: a megabyte.
+/// Number of tree nodes stored per transaction when a shard is closed (one megabyte).
 const NODES_AT_ONCE: usize = 256;
 
-/// The most keys that are listed of a range. A range has some thousands at most, if many were added since it was
-/// counted.
+/// Maximum number of keys listed per tree range. Even after many inserts since its last count, a range has only a few
+/// thousand.
 const RANGE_KEYS_MAX: usize = 1 << 20;
 
 impl Shard {

@@ -26,18 +26,19 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// Bounds the size of a commit.
+/// Maximum number of index entries per step, which bounds the size of a commit.
 const STEP_ENTRIES: usize = 4_096;
 
-/// The most queued jobs. Further requests are ignored, since readers repeat them. A scrub is exempt, because it would
-/// not be repeated.
+/// Maximum number of queued jobs. Further requests are ignored, since readers repeat them. A scrub is exempt, because
+/// it would not be repeated.
 const JOBS_MAX: usize = 256;
 
-/// A bucket gets an index below this fraction of its shard's bytes, and loses it at twice that.
+/// A bucket gets an index if its size is below the shard's size divided by this, and loses the index at twice that
+/// size.
 const BUCKET_SHARE: u64 = 16;
 
-/// A cache gets an index when its tombstones take this many bytes and half as many as its entries, and loses it at half of
-/// either. Audits keep a healthy cache below that.
+/// A cache bucket gets an index when its tombstones take this many bytes, and half as many as its live entries. It
+/// loses the index at half of either threshold. Regular tombstone purging keeps a healthy cache below that.
 const CACHE_TOMBSTONE_BYTES_MIN: u64 = if cfg!(test) { 16 << 10 } else { 4 << 20 };
 
 struct Step<'s> {

@@ -20,7 +20,7 @@ use crate::{
     wal::{edit::Edit, read_view::ReadError},
 };
 
-/// The most index markers (the entries that record that an index exists) that a commit caches.
+/// Maximum number of index markers (the entries that record that an index exists) that a commit caches.
 const REMEMBERED_MAX: usize = 16;
 
 /// The writer searches for a gap (a run of deleted entries) around one in this many deleted items.

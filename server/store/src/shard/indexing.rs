@@ -14,11 +14,12 @@ use crate::{
     wal::{abort_reason::AbortReason, read_view::ReadError},
 };
 
-/// Listings must have skipped this many deleted entries to trigger a checkpoint. Fewer cost less than its flushes.
+/// Number of deleted index entries that listings must have skipped to trigger a checkpoint (memtable flush). Skipping
+/// fewer costs less than the checkpoint.
 const SKIPPED_MIN: u64 = 4_096;
 
 impl Writer {
-    /// Makes a step of each kind. Returns whether there may be more.
+    /// Runs one step of each kind of index work. Returns whether there may be more to do.
     pub(super) fn build_indexes(&mut self) -> bool {
         let shard = Arc::clone(&self.shard);
         let skipped = shard.indexes.skipped.load(Ordering::Relaxed);
@@ -33,7 +34,7 @@ impl Writer {
         }
         let (began, gaps, mut can_read) = (Instant::now(), &shard.indexes.gaps, true);
         while can_read && gaps.has_work() && began.elapsed() < STEP_TIME {
-            // A list reports the damage if it meets it.
+            // Errors are ignored here: a listing reports the damage if it reaches it.
             can_read = shard.tables.view().is_ok_and(|view| gaps.step(&view).is_ok());
         }
         let has_indexed = shard.step_indexes(|changes| {
@@ -43,7 +44,8 @@ impl Writer {
         has_indexed || has_ranked == Ok(true) || can_read && gaps.has_work()
     }
 
-    /// An item can be in the indexes of its group, of its bucket and of its cache.
+    /// Returns the maximum number of table entries per write. An item can be in its group's, its bucket's and its
+    /// cache's index.
     pub(super) fn entries_per_write(&self) -> usize {
         if self.shard.indexes.exists.load(Ordering::Relaxed) { 4 } else { 1 }
     }
@@ -53,7 +55,7 @@ impl Writer {
             return Ok(());
         }
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-        // One is the marker.
+        // One put may be the index's marker (its header entry), which does not count as growth.
         let grows = changes.entries().filter(|(_, _, value)| value.is_some()).count() > 1;
         if !self.shard.health.is_sound() || usage.pressure() != Pressure::Free && grows {
             return Err(AbortReason::Full);

@@ -38,14 +38,14 @@ use crate::{
 /// neighbouring nodes share pages.
 pub(super) const CHECKPOINT_CHANGES: u64 = 2_048;
 
-/// How many nodes are stored then: one page for every 128 changes, less than a hundredth of the pages that those
-/// changes wrote.
+/// Number of tree nodes written each time: one page for every 128 changes, under 1% of the pages that those changes
+/// wrote.
 pub(super) const CHECKPOINT_NODES: usize = 16;
 
-/// A longer record is not kept in memory until the end of the group that replaces it.
+/// Maximum size of a replaced record that is kept in memory until the end of its group commit.
 const KEPT_BYTES_MAX: usize = 1 << 10;
 
-/// Why a row or record can't be read. The changes must be given up.
+/// Why a partition's metadata row or a record can't be read. The pending changes must be discarded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RowsError {
     #[error(transparent)]
@@ -59,7 +59,7 @@ pub(super) enum RowsError {
 }
 
 impl RowsError {
-    /// The consequence for the store.
+    /// Returns the error's category, which determines how the store reacts.
     pub(super) fn kind(&self) -> StorageErrorKind {
         match self {
             Self::Read(error) => error.kind(),
@@ -88,7 +88,7 @@ pub(super) struct ShardRows<'e> {
     records: Vec<RecordChange>,
     /// By how much buckets grow.
     sizes: BucketSizes,
-    /// The same for the records up to a key, which a recount has reached.
+    /// Like `sizes`, but only for the records that a running recount has already covered.
     recounted: BucketSizes,
     counted: Option<StoreKey>,
     /// What was read last: an operation reads a record before it replaces it.

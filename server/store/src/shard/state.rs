@@ -49,10 +49,10 @@ use crate::{
     },
 };
 
-/// The longest wait for a commit to be *published*, that is, applied to the in-memory state that readers see.
+/// Maximum wait for a commit to be *published*, that is, applied to the in-memory state that readers see.
 const PUBLICATION_MAX: Duration = Duration::from_millis(100);
 
-/// How often a waiting thread polls for that.
+/// How often a thread that waits for publication polls.
 const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 pub(crate) struct Shard {
@@ -67,9 +67,9 @@ pub(crate) struct Shard {
     pub(crate) rankings: Arc<Rankings>,
     pub(crate) prefetcher: Arc<Prefetcher>,
     pub(super) drop_cursors: DropCursors,
-    /// The committed rows. Their record counts and the position of a first copy are not kept up to date here. Readers
-    /// compare the view after they have fetched their data, so it must not be older than what is acknowledged: the
-    /// writer updates it between a commit and its acknowledgement.
+    /// The committed partition metadata. Record counts and transfer progress are not kept up to date here. Readers
+    /// check a partition's view (its active owner sets) after they have fetched their data, so it must not lag behind
+    /// acknowledged writes: the writer updates it between a commit and its acknowledgement.
     views: RwLock<PartitionRows>,
     /// Receive the views that change.
     feeds: Arc<ViewFeeds>,
@@ -82,7 +82,7 @@ pub(crate) struct Shard {
     commits: AtomicU64,
     /// Whether it is known what each bucket takes ([`super::bucket_sizes`]).
     pub(crate) has_bucket_sizes: AtomicBool,
-    /// The same without their tombstones.
+    /// Whether each bucket's size excluding tombstones is known.
     pub(crate) has_entry_sizes: AtomicBool,
     /// Whether the shard was closed properly before it was opened.
     pub(crate) was_clean: bool,

@@ -26,13 +26,13 @@ impl ViewFeed {
         self.wake.notified().await;
     }
 
-    /// Moves the views to the end of `into`: of each partition the newest.
+    /// Moves the newest view of each partition to the end of `into`.
     pub fn drain(&self, into: &mut Vec<View>) {
         let arrived = std::mem::take(&mut *self.lock());
         into.extend(arrived.into_values());
     }
 
-    /// Adds views and wakes the listener once. The view of a partition only grows, so the order of calls does not
+    /// Adds views and wakes the listener once. The view of a partition only advances, so the order of calls does not
     /// matter.
     pub(crate) fn publish(&self, views: impl IntoIterator<Item = View>) {
         let mut arrived = self.lock();

@@ -46,7 +46,8 @@ use crate::{
     },
 };
 
-/// From this usage on, or once a group has not fitted into a full store, deletes add no entries to the expiry index.
+/// Disk usage percentage from which deletes add no entries to the expiry index. They also add none once a group commit
+/// has not fitted into a full store.
 const EXPIRY_PERCENT_MAX: u64 = 98;
 
 pub(super) struct Writer {
@@ -55,15 +56,15 @@ pub(super) struct Writer {
     pub(super) log: CommitLog<Tables>,
     pub(super) space: Space,
     pub(super) ballast: Arc<Ballast>,
-    /// Partitions whose rows have inexact sums, with the number of records that were rebuilt since the last
+    /// Partitions whose stored digest sums are inexact, each with the number of corrupt records replaced since its last
     /// exact count.
     pub(super) inexact: BTreeMap<(u8, u32), u64>,
-    /// Those that can't be counted because a record was unreadable when this number was reached.
+    /// Partitions whose recount hit an unreadable record, each with its number in `inexact` at that time.
     pub(super) blocked: BTreeMap<(u8, u32), u64>,
-    /// The one that is being counted.
+    /// The running recount of a partition.
     pub(super) recount: Option<Recount>,
     pub(super) counted: CountProgress,
-    /// How many writes fitted into the space that was left before the last group.
+    /// Number of writes that fitted into the remaining space before the last group commit.
     pub(super) fitting: usize,
     /// The size of the last group: its payload, or its changes once they are known.
     pub(super) group_bytes: u64,
@@ -71,7 +72,7 @@ pub(super) struct Writer {
     pub(super) feed: FeedState,
 }
 
-/// What a writer knows of the feed's logs besides their heads.
+/// The writer's state for the change feed logs, other than their heads.
 pub(super) struct FeedState {
     /// Random for each start of the writer.
     pub(super) run: u64,

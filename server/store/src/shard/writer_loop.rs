@@ -34,26 +34,26 @@ use crate::{
     wal::{abort_reason::AbortReason, commit_log::CommitLog, compaction::check_count},
 };
 
-/// Groups that take longer than this are made smaller, so that the first write of a group does not wait long for the
-/// last.
+/// Target duration of a group commit. If one takes longer, later groups are made smaller, so that the first write of a
+/// group does not wait long for the last.
 const GROUP_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Groups are not made smaller than this, or the flushes would dominate the cost.
+/// Lower bound on the adaptive group size. With smaller groups, flushes would dominate the cost.
 const GROUP_WRITES_MIN: usize = 64;
 
-/// The most bulk writes (those of long batches) in a group while other clients wait for single writes. They take about
-/// as long as a flush, so a single write waits for two or three flushes, and bulk writes still get half of the time.
+/// Maximum number of writes from bulk clients in a group while other clients wait for single writes. They take about as
+/// long as a flush, so a single write waits for two or three flushes, and bulk writes still get half of the time.
 const SHARED_WRITES_MAX: usize = 1_024;
 
-/// A group has at most this multiple of that number of writes, so that its flush is a small part of its cost. With
-/// more, workers and clients would wait for it instead of preparing the next one, and its records would not stay in the
-/// CPU cache.
+/// Maximum group size, as a multiple of the number of writes that take as long as one flush. At this size the flush is
+/// a small part of the cost. With larger groups, workers and clients would wait instead of preparing the next group,
+/// and the records would not stay in the CPU cache.
 const GROUP_FLUSHES: usize = 4;
 
 /// How often an idle writer checks the disk space.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// The least time between two log lines about refused writes. A store at its limit can cross it with every group.
+/// Minimum time between two log lines about refused writes. A store at its limit can cross it with every group.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Logs when a shard begins and stops refusing writes for lack of space.

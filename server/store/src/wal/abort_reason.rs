@@ -22,13 +22,13 @@ pub(crate) enum AbortReason {
     Other(String),
     /// The commit failed: whether it took effect is unknown.
     Commit(String),
-    /// The commit met a damaged page. Nothing is stored here, but the group's versions may have been sent to other
+    /// The commit hit a damaged page. Nothing is stored here, but the group's versions may have been sent to other
     /// nodes.
     DamagedCommit(String),
 }
 
 impl AbortReason {
-    /// For an error before the commit.
+    /// Classifies an error that occurred before the commit.
     pub(crate) fn by(kind: StorageErrorKind, error: &impl Display) -> Self {
         match kind {
             StorageErrorKind::Full => Self::Full,
@@ -37,13 +37,13 @@ impl AbortReason {
         }
     }
 
-    /// For an error of LMDB before the commit.
+    /// Classifies an LMDB error that occurred before the commit.
     pub(crate) fn by_engine(error: heed::Error) -> Self {
         Self::by(StorageErrorKind::of(&error), &error)
     }
 
-    /// For an error of the commit of a group that `space` was prepared for. If LMDB has failed for good, the tables are
-    /// opened again for reading.
+    /// Classifies an error from committing a group for which `space` was prepared. If LMDB has failed permanently, the
+    /// tables are reopened for reading.
     pub(crate) fn by_commit<T: Reopen>(
         error: heed::Error,
         part: impl Display,
@@ -51,10 +51,9 @@ impl AbortReason {
         space: &Space,
     ) -> Self {
         let is_full = match StorageErrorKind::of(&error) {
-            // LMDB ran out of pages while it built its list of free ones, before it wrote anything: nothing was
-            // applied.
+            // LMDB ran out of pages while building its free list, before it wrote anything, so nothing was applied.
             StorageErrorKind::Full => true,
-            // The disk ran full while LMDB wrote pages; it had not begun to write the header.
+            // The disk filled up while LMDB wrote pages; it had not begun to write the header.
             StorageErrorKind::Other => space.is_disk_full(&error) && !has_failed(tables.current().env()),
             StorageErrorKind::Damage => return Self::DamagedCommit(error.to_string()),
         };
@@ -65,7 +64,7 @@ impl AbortReason {
         Self::Commit(error.to_string())
     }
 
-    /// The outcome of each write of the group. Damage and failures are recorded in `health`.
+    /// Returns the reply for each write of the group. Damage and failures are recorded in `health`.
     pub(crate) fn outcome(self, part: impl Display, health: &SharedHealth) -> ReplicaReply {
         match self {
             Self::Full => ReplicaReply::Failed(error::full()),

@@ -9,14 +9,14 @@ const OVERLAYS_IN_CACHE: u64 = 8;
 const OVERLAY_BYTES_MIN: u64 = 32 << 20;
 const OVERLAY_BYTES_MAX: u64 = 256 << 20;
 
-/// The memory of a short entry, with its index and allocations.
+/// Estimated memory per short entry, including its index and allocations.
 pub(super) const ENTRY_BYTES: u64 = 256;
 
 /// Start a checkpoint when the journal is this many times the overlay's size, as happens when a few keys are
 /// overwritten repeatedly.
 const JOURNAL_TO_OVERLAY_RATIO: u64 = 4;
 
-/// The most journal space for one overlay: startup replays twice that in a few seconds.
+/// Maximum journal space for one overlay. Startup replays twice that in a few seconds.
 pub(super) const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 
 /// On a small disk an overlay takes at most the disk's size divided by this, because the journal holds up to three
@@ -27,14 +27,15 @@ const OVERLAYS_ON_DISK: u64 = 64;
 /// pages, so that it needs at most a tenth of the disk.
 const DISK_BYTES_PER_ENTRY: u64 = 128 << 10;
 
-/// The longest that a write waits for its checkpoint. It bounds how late deletes and compression free space.
+/// Maximum time between a write and its checkpoint. It bounds how late deletes and compression free space.
 const AGE_MAX: Duration = Duration::from_secs(120);
 
-/// The wait for an urgent checkpoint, and after the last write. Only writes recheck the free disk space, so an idle
-/// overlay must not wait long.
+/// The delay before an urgent checkpoint, and before a checkpoint once writes have stopped. Only writes recheck the
+/// free disk space, so an idle overlay must not wait long.
 const SHORT_WAIT: Duration = Duration::from_secs(5);
 
-/// With this many entries, sharing pages is worth a somewhat longer wait even then.
+/// From this many entries on, even an urgent checkpoint waits somewhat longer, so that more entries share each page
+/// write.
 const BULK_ENTRIES: u64 = 65_536;
 const BULK_WAIT: Duration = Duration::from_secs(15);
 
@@ -42,7 +43,7 @@ const BULK_WAIT: Duration = Duration::from_secs(15);
 /// scans must skip it.
 const ENTRIES_PER_REMOVAL: u64 = 16;
 
-/// The most that an overlay should hold.
+/// The size limits of an overlay.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverlayMax {
     pub(super) entries: u64,
@@ -50,7 +51,7 @@ pub(super) struct OverlayMax {
     journal_bytes: u64,
 }
 
-/// What an overlay holds.
+/// The current size of an overlay.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OverlaySize {
     pub(super) entries: u64,
@@ -58,7 +59,7 @@ pub(super) struct OverlaySize {
     pub(super) removals: u64,
     /// The length of the keys and values.
     pub(super) bytes: u64,
-    /// Their size in the journal, which has every change of an entry.
+    /// The overlay's size in the journal, which holds every intermediate change of an entry.
     pub(super) journal_bytes: u64,
     pub(super) first_write: Option<Instant>,
     pub(super) last_write: Option<Instant>,

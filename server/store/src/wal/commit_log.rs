@@ -50,31 +50,31 @@ use crate::{
 /// The folder of the journal, beside the tables' file.
 pub(crate) const FOLDER: &str = "journal";
 
-/// The position up to which the tables contain the journal.
+/// Name of the metadata entry with the journal position up to which the tables are current.
 pub(super) const METADATA_JOURNAL: &str = "journal";
 
 /// The size of a journal segment. Creating one delays a group by a few milliseconds, and even a small store takes this
 /// much space.
 const SEGMENT_BYTES: u64 = 2 << 20;
 
-/// Space for two overlays, and for the largest record besides.
+/// Maximum number of journal segments: enough for two overlays plus the largest record.
 const SEGMENTS_MAX: usize = 2 * (JOURNAL_BYTES_MAX / SEGMENT_BYTES) as usize + 72;
 
-/// What an idle journal keeps of the segments that heavy writes have needed: enough for a few thousand writes a second.
+/// The size to which an idle journal shrinks after heavy writes: enough for a few thousand writes per second.
 const IDLE_JOURNAL_BYTES: u64 = 8 << 20;
 
-/// The journal shrinks after this long without heavy writes. Loads that come in bursts keep its segments, which take
-/// time to create.
+/// The journal shrinks after this long without heavy writes. The delay lets bursty workloads reuse its segments, which
+/// take time to create.
 const JOURNAL_IDLE: Duration = Duration::from_secs(60);
 
-/// Segments that are deleted between two groups, which takes some milliseconds.
+/// Maximum number of segments deleted between two group commits, which takes a few milliseconds.
 const SEGMENTS_AT_ONCE: usize = 8;
 
 /// How many entries a checkpoint brings into the tables with one transaction. The journal's flushes wait for that of a
 /// transaction, and the next ones use the pages that it has freed.
 const PART_ENTRIES: usize = 4_096;
 
-/// The same while clients wait for single writes, whose flushes should not wait long.
+/// Replaces `PART_ENTRIES` while clients wait for single writes, whose flushes should not be delayed for long.
 const SHARED_PART_ENTRIES: usize = 64;
 
 /// After such a transaction the checkpoint pauses for this multiple of its duration, up to a limit, because writes may
@@ -97,7 +97,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 600 } else {
 /// How often a writer that is ahead of a checkpoint polls its progress.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What a write stores besides its key and value: a record's head, its key in the table, and parts of the hash trees.
+/// Bytes that a write stores in addition to its key and value: the record header, its key in the table, and its share
+/// of the Merkle trees.
 const WRITE_OVERHEAD_BYTES: u64 = 512;
 
 #[cfg(test)]
@@ -190,8 +191,8 @@ fn store<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed:
     store_part(tables, changes.entries(), Some(end))
 }
 
-/// The same in several transactions, which a crash may divide: the journal has everything until the last one. In
-/// between the tables have only some of the changes, and readers need the overlay.
+/// Writes changes to the tables in several transactions. A crash between them is safe, because the journal keeps
+/// everything until the last one. In between, the tables have only some of the changes, and readers need the overlay.
 fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, end: Position) -> heed::Result<()> {
     let (mut entries, mut left) = (changes.entries(), changes.len());
     tables.change_in_parts(|is_partial| {
@@ -525,8 +526,8 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         store_part(&*tables, std::iter::empty(), None).map_err(|error| self.aborted(error.into(), space))
     }
 
-    /// The same when no more is written, so that the journal can shrink, too. A checkpoint that takes too long is
-    /// canceled, and the next startup replays its changes.
+    /// Checkpoints everything at shutdown, when no more is written, so that the journal can shrink too. A checkpoint
+    /// that takes too long is canceled, and the next startup replays its changes.
     pub(crate) fn close(&mut self, space: &Space) -> Result<(), AbortReason> {
         self.close_within(space, CLOSE_TIMEOUT)?;
         self.mark_end();

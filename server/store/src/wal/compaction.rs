@@ -55,14 +55,15 @@ const BATCH_BYTES: usize = 2 << 20;
 /// A compaction fails rather than leave the writers less free disk space than this.
 const SPARE_BYTES: u64 = 4 << 20;
 
-/// The file's free pages count toward that, so that an emptied file which holds the whole disk can shrink. This much
-/// must remain for the copy's lock file and empty tables.
+/// Minimum free disk space, for the copy's lock file and empty tables. Otherwise the file's own free pages count toward
+/// `SPARE_BYTES`, so that an emptied file that fills the whole disk can still shrink.
 const SPARE_BYTES_MIN: u64 = 1 << 20;
 
 /// The writer is asked to pause once catching up with it takes at most this long.
 const CATCH_UP_MAX: Duration = Duration::from_millis(250);
 
-/// After this many longer rounds the copy is taken to be slower than the writer.
+/// Maximum number of catch-up rounds that exceed `CATCH_UP_MAX`. After that, the copy is assumed to be slower than the
+/// writer.
 const CATCH_UP_ROUNDS_MAX: usize = 64;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

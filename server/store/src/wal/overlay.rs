@@ -25,16 +25,16 @@ use crate::{
 
 /// The overlays of an LMDB environment and, for a shard, the record cache in front of them.
 ///
-/// No reader may find an older record than another one has found before. So the cache and the active overlay change in
-/// one step, under the lock of the overlay; and a reader adds a record only while it holds that lock and knows that
-/// nothing has changed since it found it.
+/// Reads must be monotonic across readers. So the cache and the active overlay change in one step, under the overlay's
+/// lock. A reader adds a record to the cache only while it holds that lock and knows that nothing has changed since its
+/// lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Overlays {
     current: RwLock<Layers>,
     cache: Option<RecordCache>,
 }
 
-/// The overlays as a reader has taken them. The active one may still grow: a reader may see what is committed after it
+/// A reader's references to the overlays. The active one may still grow: a reader may see what is committed after it
 /// began, but never misses what was committed before.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Layers {

@@ -31,22 +31,25 @@ use crate::{
 /// worker.
 pub(crate) const WARM_AFTER_LOOKUPS: u32 = 1_024;
 
-/// A volume of 3,000 IOPS needs about five seconds for this many keys. Reads behind them would only time out.
+/// Maximum number of queued keys. A volume of 3,000 IOPS needs about five seconds for them, so further reads would time
+/// out.
 pub(crate) const QUEUED_KEYS_MAX: usize = 16_384;
 
-/// Prefetches that nobody waits for leave half of the queue to the others.
+/// Queue limit for prefetches that no request waits for. It leaves half of the queue to those that a request does wait
+/// for.
 const OPTIONAL_KEYS_MAX: usize = QUEUED_KEYS_MAX / 2;
 
 /// The smallest page size of supported systems.
 const PAGE_BYTES_MIN: usize = 4 << 10;
 
-/// Of a transaction's keys, one in this many shows whether their pages are in memory.
+/// One in this many keys of a write transaction is probed to estimate whether their pages are in memory.
 const SAMPLE_INTERVAL: usize = 64;
 
-/// A transaction starts one thread for this many keys, which take longer to read than the thread takes to start.
+/// Number of keys per prefetch thread of a transaction. Reading them takes longer than starting the thread.
 const KEYS_PER_THREAD: usize = 16;
 
-/// Half of the read pool's threads, so that gets keep the larger share of the disk.
+/// Maximum number of prefetch threads per transaction: half as many as the read pool has, so that gets keep the larger
+/// share of the disk.
 const TRANSACTION_THREADS_MAX: usize = 16;
 
 /// A key and its shard. The shard's file is chosen only when the key's turn comes, as a compaction may replace it.

@@ -40,7 +40,7 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// The consequence for the store.
+    /// Returns the error's category, which determines how the store reacts.
     pub(crate) fn kind(&self) -> StorageErrorKind {
         match self {
             Self::Engine(error) => StorageErrorKind::of(error),
@@ -49,7 +49,7 @@ impl ReadError {
     }
 }
 
-/// Reads single entries.
+/// A view for point lookups.
 pub(crate) struct View<'t, T> {
     layers: Layers,
     /// `None` for a view without overlays.
@@ -57,13 +57,13 @@ pub(crate) struct View<'t, T> {
     pages: Pages<'t>,
 }
 
-/// A value, in memory of its own or in the map of the file.
+/// A value that is either owned or borrowed from the file's memory map.
 pub(crate) enum Value<'v> {
     Owned(Bytes),
     Mapped(&'v [u8]),
 }
 
-/// Reads whole ranges.
+/// A view for range scans.
 pub(crate) struct PagesView<'t> {
     layers: Layers,
     pages: Pages<'t>,
@@ -155,7 +155,7 @@ impl<'t, T: Journalled> View<'t, T> {
         self.walk_below(table, from, |_| None, visit)
     }
 
-    /// The same with later changes, of which `next` finds the first from a key on.
+    /// Like `walk`, but overlays later changes. `next` returns the first such change from a key on.
     pub(crate) fn walk_below(
         &self,
         table: &'static str,

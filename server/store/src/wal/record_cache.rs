@@ -24,7 +24,8 @@ const RECORD_BYTES_USUAL: u64 = 256;
 /// A record larger than the cache's size divided by this is not cached, because it would evict too many others.
 const PARTS_MIN: u64 = 64;
 
-/// The CPU's cache line, and how much of a record is prefetched: the hardware prefetcher reads the rest.
+/// The size of a CPU cache line, and how much of a record is prefetched explicitly. The hardware prefetcher reads the
+/// rest.
 const LINE_BYTES: usize = 64;
 const PREFETCHED_BYTES: usize = 2 << 10;
 
@@ -32,7 +33,7 @@ const PREFETCHED_BYTES: usize = 2 << 10;
 pub(crate) struct RecordCache {
     records: Cache<StoreKey, Bytes, Weight, FxBuildHasher>,
     bytes_max: u64,
-    /// While this is set, nothing is found and nothing is added.
+    /// While this is set, all lookups miss and inserts are ignored.
     is_paused: AtomicBool,
 }
 

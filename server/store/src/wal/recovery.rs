@@ -21,13 +21,13 @@ use crate::{
     lmdb::{metadata::metadata_entry, schema::METADATA, space::Space, traits::Journalled},
 };
 
-/// More space than writing a full journal to the tables can take.
+/// Upper bound on the space needed to write a full journal to the tables.
 const REPLAY_BYTES: u64 = 4 << 30;
 
-/// A crash leaves up to two overlays, and each may exceed its limit by one group.
+/// Memory limit for a replay, in overlays. A crash leaves up to two, and each may exceed its limit by one group commit.
 const REPLAYED_OVERLAYS_MAX: u64 = 3;
 
-/// Called with the end and the content of each record.
+/// Called with the end position and the content of each record.
 type RecordVisitor<'v> = dyn FnMut(Position, &[u8]) -> Result<(), OpenError> + 'v;
 
 /// A journal that was opened.
@@ -35,11 +35,12 @@ pub(crate) struct RecoveredJournal<D: Disk = Folder> {
     pub(crate) journal: Journal<D>,
     /// Why the tables can't be written, if they are damaged.
     pub(crate) damage: Option<String>,
-    /// The initial overlay. The tables may have any part of it, so they are consistent only if it is empty.
+    /// The initial overlay. The tables may already contain any part of it, so on their own they are consistent only if
+    /// it is empty.
     pub(crate) unstored: Changeset,
 }
 
-/// The resources of one environment.
+/// The resource limits for replaying the journal of one LMDB environment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplayLimits {
     /// The memory limit of one overlay.
@@ -50,8 +51,8 @@ pub(crate) struct ReplayLimits {
     pub(crate) shards: u8,
 }
 
-/// Opens an environment with its journal. Where the size limit leaves no space for what the journal holds, because it
-/// was lowered for example, the environment gets more this time.
+/// Opens an environment with its journal. If the size limit leaves no space for the journal's contents, for example
+/// because it was lowered, the limit is raised for this run.
 pub(crate) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, OpenError>) -> Result<T, OpenError> {
     match open(map_bytes) {
         Err(OpenError::Engine { source: heed::Error::Mdb(heed::MdbError::MapFull), .. }) => {
@@ -72,7 +73,7 @@ pub(crate) fn open<T: Journalled>(
     open_with(tables, limits, |from, visit| Journal::open(&path, &settings(identity), from, visit))
 }
 
-/// The same with any disk: `open_journal` opens the journal from a position on.
+/// Like `open`, for any kind of disk. `open_journal` opens the journal from a position on.
 pub(super) fn open_with<T: Journalled, D: Disk>(
     tables: &T,
     limits: ReplayLimits,

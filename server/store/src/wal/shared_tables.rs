@@ -20,20 +20,21 @@ use heed::{Env, MdbError, WithoutTls};
 use super::overlay::Overlays;
 use crate::lmdb::traits::Reopen;
 
-/// Tables that stay readable after they can no longer be written, together with the overlays of pending changes.
+/// Tables that stay readable after they can no longer be written, together with the overlays (memtables) of pending
+/// changes.
 #[derive(Debug)]
 pub(crate) struct SharedTables<T> {
     tables: RwLock<Arc<T>>,
     reopened: OnceLock<Arc<T>>,
     pause: Mutex<Option<Pause>>,
     pub(crate) overlays: Overlays,
-    /// Whether a checkpoint has written only a part of its changes to the tables.
+    /// Whether a checkpoint (an overlay flush) has written only a part of its changes to the tables.
     is_partial: RwLock<bool>,
     /// Whether the overlay that was replayed at startup still awaits its checkpoint.
     is_recovering: AtomicBool,
     /// Cancels the running checkpoint.
     pub(super) is_closed: AtomicBool,
-    /// Clients wait for single writes beside others that write a lot. A checkpoint takes small steps then.
+    /// True while latency-sensitive clients compete with bulk writers. A checkpoint then uses small transactions.
     pub(crate) is_shared: AtomicBool,
     /// How many entries the running checkpoint has not stored yet.
     pub(crate) entries_left: AtomicU64,
@@ -47,7 +48,7 @@ pub(crate) struct SharedTables<T> {
 pub(crate) struct Pause {
     /// The writer reports here that it has stopped.
     pub(crate) paused: mpsc::Sender<()>,
-    /// It resumes when the sender is dropped.
+    /// The writer resumes when this channel's sender is dropped.
     pub(crate) resume: mpsc::Receiver<()>,
 }
 

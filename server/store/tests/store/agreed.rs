@@ -34,7 +34,7 @@ fn layouts_are_kept_by_epoch_until_they_are_forgotten_and_never_the_newest() {
     assert_eq!(epochs(&store), [1, 2, 3, 0x10, 0x11]);
     assert_eq!(store.layout().unwrap(), layout(0x11).encode());
     assert_eq!((store.learned_ms(3).unwrap(), store.learned_ms(1).unwrap()), (Some(1_003), None));
-    // The same again changes nothing; another one of the same epoch can't be.
+    // Storing the same layout again has no effect; a different layout for the same epoch is refused.
     store.put_layout(3, &layout(3).encode(), 9_000).unwrap();
     assert_eq!(store.learned_ms(3).unwrap(), Some(1_003));
     let error = store.put_layout(3, &layout(4).encode(), 9_000).unwrap_err();

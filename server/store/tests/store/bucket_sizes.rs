@@ -39,10 +39,10 @@ fn write(bucket: &str, key: u32, content: Content) -> WriteOperation {
     WriteOperation::Mint { view: view_of(&address.store_key), address, write }
 }
 
-/// Puts, overwrites and deletes, of which some share groups.
+/// Runs puts, overwrites and deletes, some of which share a group commit.
 fn fill(store: &Store, round: u32) {
     let mut worker = Worker::new(store);
-    // More keys than are counted in one turn.
+    // More keys than one recount step covers.
     for some in 0..16_u32 {
         let operations = (0..400).map(|number| {
             let (bucket, length) = (BUCKETS[(number % 2) as usize], (number * 7 + some * 31 + round * 13) % 400);

@@ -21,7 +21,7 @@ fn name(number: usize) -> String {
     format!("key {number}")
 }
 
-/// How often this thread has waited for a mapped page, and how many bytes it has made the disk read.
+/// Returns this thread's number of major page faults, and the number of bytes that it has read from disk.
 fn counts() -> [usize; 2] {
     let [stat, io] =
         ["stat", "io"].map(|name| fs::read_to_string(format!("/proc/thread-self/{name}")).unwrap_or_default());
@@ -37,7 +37,8 @@ fn counted(work: impl FnOnce()) -> [usize; 2] {
     [after[0] - before[0], after[1] - before[1]]
 }
 
-/// Short records and a long one. Only pages that the process has mapped since its start stay in memory.
+/// Creates a store with many short records and a long one, and evicts its file from the page cache. Only pages that the
+/// process has mapped since it reopened the store stay in memory.
 fn cold() -> (Store, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let config = StoreConfig { shards: Some(1), ..config(directory.path()) };

@@ -37,7 +37,7 @@ fn name(number: usize) -> String {
     format!("kept {number}")
 }
 
-/// Most values share blocks, and some have pages of their own.
+/// Returns a test value. Most are small enough to be packed together, and some need overflow pages.
 fn content(number: usize, version: usize) -> Bytes {
     format!("<{number}, version {version}>").repeat(if number.is_multiple_of(10) { 1_000 } else { 3 }).into()
 }
@@ -60,7 +60,7 @@ fn mostly_free(config: &StoreConfig) -> Store {
     write(&store, 0..KEPT, 0);
     let (mut worker, bulk) = (Worker::new(&store), || (0..32).map(|number| format!("bulk {number}")));
     assert!(worker.run(bulk().map(|key| put(&key, vec![7; 256 << 10])).collect()).iter().all(is_stored));
-    // It waits for a checkpoint.
+    // Verifying waits for a checkpoint (a memtable flush).
     assert!(store.verify().is_sound());
     assert!(worker.run(bulk().map(|key| delete(&key)).collect()).iter().all(is_stored));
     assert!(store.verify().is_sound());

@@ -28,7 +28,8 @@ fn what_was_acknowledged_survives_kill_9() {
     kill_repeatedly("crash::what_was_acknowledged_survives_kill_9", frequent, 1);
 }
 
-/// Only a check ends with a checkpoint, so most processes add to a journal that they have replayed.
+/// Only a verification run ends with a checkpoint (a memtable flush), so most processes append to a journal that they
+/// have replayed.
 #[test]
 fn a_journal_that_spans_several_kills_loses_nothing() {
     kill_repeatedly("crash::a_journal_that_spans_several_kills_loses_nothing", config, 4);
@@ -37,7 +38,7 @@ fn a_journal_that_spans_several_kills_loses_nothing() {
 #[test]
 fn a_long_journal_survives_power_failures_and_a_lowered_memory_limit() {
     let directory = tempfile::tempdir().unwrap();
-    // A sparse image, large enough that checkpoints wait.
+    // A sparse disk image, large enough that low disk space does not force early checkpoints.
     let Some(mut disk) = Disk::mount(directory.path(), 4_096) else {
         crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;

@@ -28,7 +28,8 @@ fn name(number: usize) -> String {
     format!("precious {number}")
 }
 
-/// Short values share leaves, long ones have pages of their own, and every version of a value looks different.
+/// Returns a test value, which differs for each version. Short values share leaf pages, and long ones need overflow
+/// pages.
 fn content(number: usize, version: u8) -> Vec<u8> {
     let length = match number % 20 {
         0 => 12_000,
@@ -41,11 +42,11 @@ fn content(number: usize, version: u8) -> Vec<u8> {
 }
 
 fn damaged_config(directory: &Path) -> StoreConfig {
-    // A budget keeps the file, of which many copies are made, small.
+    // A size limit keeps the file small, because it is copied many times.
     StoreConfig { max_bytes: Some(48 << 20), shards: Some(1), ..config(directory) }
 }
 
-/// A store in which every key was written twice, so that old pages with old values lie around in the file.
+/// Creates a store in which every key was written twice, so that the file contains stale pages with old values.
 fn prepare(directory: &Path) {
     let store = open(&damaged_config(directory));
     let mut worker = Worker::new(&store);

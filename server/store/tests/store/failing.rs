@@ -59,7 +59,7 @@ fn write_beyond_a_limit(directory: &Path) {
     let mut worker = Worker::new(&store);
     let puts = |range: std::ops::Range<u64>| range.map(|number| put(&name(number), content(number))).collect();
     assert!(worker.run(puts(0..200)).iter().all(is_stored));
-    // No data page lies this far in front, so the next commit's pages can't be written.
+    // Every data page lies beyond this file size limit, so the next commit's pages can't be written.
     let limit = Some(3 * 4096);
     setrlimit(Resource::Fsize, Rlimit { current: limit, maximum: limit }).unwrap();
     for outcome in worker.run(puts(200..300)) {

@@ -16,7 +16,7 @@ use crate::{
     support::{Worker, config, is_stored, open, put, trees_agree, values},
 };
 
-/// How the kernel shows `O_DSYNC` among the flags of an open file.
+/// The bit for `O_DSYNC` in the flags that the kernel reports for an open file.
 const DSYNC: u32 = 0o10000;
 
 /// Makes every write of a data file's header fail from now on. LMDB writes headers through a separate descriptor opened
@@ -51,7 +51,8 @@ fn name(number: usize) -> String {
     format!("acknowledged {number}")
 }
 
-/// Long enough for the file to grow with every group, so that a new root lies behind all pages that the old header knows of.
+/// Returns a value long enough that the file grows with every commit, so that a new root lies beyond the old header's
+/// last page.
 fn content(number: usize) -> Vec<u8> {
     vec![number as u8; 9_000]
 }
@@ -66,7 +67,7 @@ fn a_shard_whose_header_fails_is_read_on_and_serves_all_after_a_start() {
     let directory = tempfile::tempdir().unwrap();
     let config = small(directory.path());
     let mut stored = 0;
-    // Commits write the two pages in turn: both are met.
+    // Commits write the two header pages alternately, so these rounds cover both.
     for round in 0..4 {
         let store = open(&config);
         check_all(&store, stored);

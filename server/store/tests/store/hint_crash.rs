@@ -26,7 +26,7 @@ fn hints_that_were_acknowledged_survive_kill_9() {
     }
     let directory = tempfile::tempdir().unwrap();
     let mut numbers = Random::new(3);
-    // What must be there: dots that were acknowledged and never asked to be deleted.
+    // `promised` has the dots that must survive: those that were acknowledged, and whose deletion was never requested.
     let (mut promised, mut minted, mut total) = (BTreeSet::new(), BTreeSet::new(), 0);
     for cycle in 0..CYCLES {
         let name = "hint_crash::hints_that_were_acknowledged_survive_kill_9";

@@ -32,7 +32,8 @@ fn name(number: usize) -> String {
     format!("precious {number}")
 }
 
-/// Short values share leaves, long ones have pages of their own, and every version of a value looks different.
+/// Returns a test value, which differs for each version. Short values share leaf pages, and long ones need overflow
+/// pages.
 fn content(number: usize, version: u8) -> Vec<u8> {
     let length = if number.is_multiple_of(20) { 9_000 } else { 90 };
     let mut bytes = vec![version; length];
@@ -40,7 +41,7 @@ fn content(number: usize, version: u8) -> Vec<u8> {
     bytes
 }
 
-/// What is kept under each key in the end: a version for each of two targets, the second written over.
+/// Creates a store with two hints per key: a different version for each of two target nodes.
 fn prepare(directory: &Path) {
     let store = open(&small(directory));
     let mut worker = Worker::new(&store);

@@ -27,7 +27,8 @@ const OTHER: u16 = 1;
 /// The same number of partition bits as the operations in `support` use.
 const BITS: u8 = crate::support::BITS;
 
-/// A layout of two nodes with one copy of each partition, in which this node owns what is not given away.
+/// Builds a ring layout of two nodes with replication factor 1, in which this node owns the partitions that `is_mine`
+/// selects.
 fn layout(before: Option<&Layout>, bits: u8, is_mine: impl Fn(u32) -> bool, is_settled: bool) -> Layout {
     let epoch = before.map_or(1, |before| before.epoch + 1);
     let slots: Vec<u16> = (0..1 << bits).map(|prefix| if is_mine(prefix) { ME.0 } else { OTHER }).collect();
@@ -53,7 +54,7 @@ fn whole() -> Ring {
     Ring::new(Arc::new(layout(None, BITS, |_| true, true)))
 }
 
-/// The ring with one more layout.
+/// Returns `ring` with one more layout appended.
 fn then(ring: &Ring, bits: u8, is_mine: impl Fn(u32) -> bool) -> Ring {
     let mut ring = ring.clone();
     ring.push(Arc::new(layout(Some(ring.newest()), bits, is_mine, true))).unwrap();
@@ -215,7 +216,7 @@ fn a_split_counts_exactly_keeps_what_rows_know_and_survives_being_opened_again()
         let store = open(&config, &doubled);
         assert_sound(&store, BITS + 2, 20_000, "opened again");
         drop(store);
-        // The same without a graceful shutdown, from the very files that the split left.
+        // Check again without a graceful shutdown, using exactly the files that the split left.
         assert_sound(&open(&config, &doubled), BITS + 2, 20_000, "and again");
     }
 }

@@ -36,7 +36,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
             contents.extend(self::contents(&entry.path()));
         } else if entry.file_name() != "LOCK" && entry.file_name() != "lock.mdb" {
             let mut content = fs::read(entry.path()).unwrap();
-            // A file may be made longer, so that no offset in it leads behind its end.
+            // Opening may pad a file with zeros, so that no corrupt offset points past its end.
             while content.ends_with(&[0; 4096]) {
                 content.truncate(content.len() - 4096);
             }
@@ -47,7 +47,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     contents
 }
 
-/// A small store with one record, closed.
+/// Creates and closes a small store with one record.
 fn founded(directory: &Path) -> StoreConfig {
     let config = StoreConfig { max_bytes: Some(4 << 20), shards: Some(2), ..config(directory) };
     let store = open(&config);
@@ -67,7 +67,7 @@ fn who_a_node_is_and_its_layout_are_kept() {
     let layout = vec![0xee; 2_000_000];
     store.put_layout(2, &layout, 7).unwrap();
     drop(store);
-    // What a founding would be made with counts only when there is one.
+    // The initial layout is ignored unless a new store is created.
     let store = Store::open(&StoreConfig { initial_layout: Some(b"another".to_vec()), ..config }).unwrap();
     assert_eq!((store.layout().unwrap(), *store.identity()), (layout, identity));
     assert_eq!(values(&store, "k"), Ok(vec!["v".into()]));

@@ -13,7 +13,7 @@ use crate::{
     support::{Worker, config, is_stored, open, open_compressed, put, read_of, values},
 };
 
-/// Enough keys that the table of blocks needs a branch page.
+/// Enough keys that the table of packed records needs a branch page.
 const KEYS: usize = 1_000;
 
 /// Keys that are written after the damage.
@@ -23,7 +23,8 @@ fn name(number: usize) -> String {
     format!("key {number}")
 }
 
-/// Most share blocks, some share leaves, and some have pages of their own, compressed or not.
+/// Returns a test value. Most are packed into blocks, some are inline in leaf pages, and some need overflow pages even
+/// when compressed.
 fn content(number: usize) -> Vec<u8> {
     let length = match number % 40 {
         0 => 5_000,
@@ -38,7 +39,7 @@ fn uncached(directory: &Path) -> StoreConfig {
     StoreConfig { max_bytes: Some(16 << 20), shards: Some(1), cache_bytes: 0, ..config(directory) }
 }
 
-/// Returns the numbers that were acknowledged.
+/// Writes the keys with these numbers, and returns the numbers that were acknowledged.
 fn write(store: &Store, numbers: std::ops::Range<usize>) -> Vec<usize> {
     let outcomes = Worker::new(store).run(numbers.clone().map(|number| put(&name(number), content(number))).collect());
     numbers.zip(outcomes).filter(|(_, outcome)| is_stored(outcome)).map(|(number, _)| number).collect()
@@ -53,7 +54,8 @@ fn prepared(open: fn(&StoreConfig) -> Store) -> tempfile::TempDir {
     directory
 }
 
-/// The same after a crash: the tables have outdated values for a fifth of the keys, and the journal has the right ones.
+/// Creates a store as a crash leaves it: the tables have outdated values for a fifth of the keys, and the journal has
+/// the current ones.
 fn crashed() -> tempfile::TempDir {
     let (directory, image) = (prepared(open), tempfile::tempdir().unwrap());
     let store = open(&StoreConfig { max_bytes: None, ..uncached(directory.path()) });

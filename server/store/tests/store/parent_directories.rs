@@ -40,7 +40,7 @@ fn a_start_makes_durable_every_folder_on_the_way_to_the_store() {
     };
     let base = folder.path().canonicalize().unwrap();
     let store = base.join("made/with/the store");
-    // The second start is that of a node that was killed as soon as its store had its name.
+    // The second start simulates a node that was killed right after renaming its new store into place.
     for start in ["founding", "again"] {
         let log = base.join(start);
         let name = "parent_directories::a_start_makes_durable_every_folder_on_the_way_to_the_store";

@@ -8,11 +8,11 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// Which part a child process plays; unset in the test's own process.
+/// The environment variable that holds a child's role; unset in the test's own process.
 const ROLE: &str = "QUORATE_STORE_TEST_ROLE";
 const DIRECTORY: &str = "QUORATE_STORE_TEST_DIRECTORY";
 
-/// A process that runs the test `name` of this binary again, in a role. Its standard output is a pipe.
+/// Returns a command that reruns the test `name` of this binary in a role. Its standard output is a pipe.
 pub(crate) fn command(name: &str, role: &str, directory: &Path) -> Command {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", name, "--nocapture", "--test-threads=1"]).env(ROLE, role).env(DIRECTORY, directory);
@@ -20,7 +20,7 @@ pub(crate) fn command(name: &str, role: &str, directory: &Path) -> Command {
     command
 }
 
-/// A library of this C source for `LD_PRELOAD`, if this machine can make it.
+/// Compiles C source into a library for `LD_PRELOAD`. Returns `None` if this machine can't build it.
 pub(crate) fn preloadable(folder: &Path, text: &str) -> Option<PathBuf> {
     let (source, library) = (folder.join("preloaded.c"), folder.join("preloaded.so"));
     fs::write(&source, text).unwrap();
@@ -52,7 +52,7 @@ pub(crate) fn say(line: &str) {
 /// The lines that a child prints for its parent, without the test harness's output. Ends when the child exits.
 pub(crate) fn said(child: &mut Child) -> impl Iterator<Item = String> + use<> {
     let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
-    // A line that a killed child did not finish is no line.
+    // Ignore a last line that a killed child did not finish.
     lines.map_while(Result::ok).filter_map(|line| line.split_once(SAID).map(|(_, said)| said.to_owned()))
 }
 

@@ -18,7 +18,7 @@ use crate::support::{Worker, address, config, delete, is_stored, mint, open, put
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// One group of writes.
+    /// Writes that are submitted together.
     Write(Vec<(u8, What)>),
     Reopen,
 }
@@ -51,7 +51,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..12)
 }
 
-/// A record of an object with one version, as another node would send it: concurrent with everything.
+/// Returns a replicated write of one version from another node, which is concurrent with all other versions.
 fn foreign(key: &str, number: u64, content: Content) -> WriteOperation {
     let (address, mut object) = (address(key), Object::new());
     let dot = Dot { actor: Actor(0xf000_0000_0000_0000 | number), seq: 1 };

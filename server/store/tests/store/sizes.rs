@@ -5,7 +5,7 @@ use store::{Store, StoreConfig};
 
 use crate::support::{Worker, config, is_stored, open, put};
 
-/// The bytes of a record besides its value: its key, versions, checksum and store key.
+/// A record's overhead on top of its value: its key, versions, checksum and store key.
 const OVERHEAD: u64 = 200;
 
 fn fill(store: &Store, sizes: &[usize]) {

@@ -45,7 +45,7 @@ pub(crate) fn open(config: &StoreConfig) -> Store {
     store
 }
 
-/// The same, with the bucket of [`address`] compressed.
+/// Like `open`, but with compression enabled for the bucket of [`address`].
 pub(crate) fn open_compressed(config: &StoreConfig) -> Store {
     let store = open(config);
     store.prepare(ClusterVersion::FENCES).unwrap();

@@ -42,7 +42,7 @@ fn delete_all(store: &Store, numbers: Range<usize>) {
     assert!(outcomes.iter().all(is_stored));
 }
 
-/// The keys of all pages after `after`.
+/// Returns the keys that a sweep finds after `after`, across all pages.
 fn sweep(store: &Store, view: &View, mut after: Option<StoreKey>, filter: &Filter) -> Vec<StoreKey> {
     let mut found = Vec::new();
     loop {

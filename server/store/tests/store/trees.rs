@@ -54,7 +54,7 @@ fn fill(worker: &mut Worker<'_>, numbers: std::ops::Range<u64>) {
     }
 }
 
-/// Scrubs everything: what was found in all steps together.
+/// Scrubs the whole store, and returns the combined findings of all steps.
 fn scrub(store: &Store) -> ScrubStep {
     let mut found = ScrubStep::default();
     for prefix in 0..1 << BITS {

@@ -33,7 +33,7 @@ int fsync(int fd) { return flush("fsync", fd); }
 int fdatasync(int fd) { return flush("fdatasync", fd); }
 "#;
 
-/// The directory of the first node of an archive.
+/// Unpacks an archive, and returns the data directory of its first node.
 fn unpack(archive: &str, folder: &Path) -> PathBuf {
     let path = format!("{}/../../tests/compat/directories/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let unpacked = Command::new("tar").args(["--no-same-owner", "-xzf", &path, "-C"]).arg(folder).arg("./n1").status();
@@ -47,7 +47,8 @@ fn open(directory: &Path) -> Store {
     Store::open(&StoreConfig { is_filesystem_forced: true, ..config }).unwrap()
 }
 
-/// The partitions of a directory, whose sums agree with its records, and for whom it has how many hints.
+/// Returns a directory's partitions, after checking their totals against the records, and the number of hints per
+/// target node.
 fn content(directory: &Path) -> (Vec<PartitionStatus>, Vec<(NodeId, u64)>) {
     let store = open(directory);
     let report = store.verify();
@@ -56,11 +57,11 @@ fn content(directory: &Path) -> (Vec<PartitionStatus>, Vec<(NodeId, u64)>) {
     (store.partition_statuses(), hints)
 }
 
-/// Whether a shard has records in blocks, which earlier versions would not find.
+/// True if a shard has records packed into blocks, which earlier releases would not find.
 fn has_blocks(directory: &Path) -> bool {
     ["shard-0", "shard-1"].into_iter().any(|shard| {
         let (file, name) = (fs::read(directory.join("data").join(shard).join("data.mdb")).unwrap(), b"blocks");
-        // LMDB's description of a table follows its name, and has the number of entries at 32.
+        // LMDB's description of a table follows its name, and has the number of entries at offset 32.
         let is_filled = |entry: &[u8]| entry.starts_with(name) && entry[name.len() + 32..] != [0; 8];
         file.windows(name.len() + 40).any(is_filled)
     })

@@ -21,7 +21,7 @@ use crate::{
     wal::prefetch::{QUEUED_KEYS_MAX, WARM_AFTER_LOOKUPS},
 };
 
-/// A store with an empty record cache, which assumes that its reads will wait for the disk.
+/// Opens a store that has an empty record cache and predicts that its reads will block on the disk.
 fn cold() -> (Store, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     put(&open(directory.path()), 0..100, 100);

@@ -29,7 +29,7 @@ fn reopen(directory: &TempDir, store: Store) -> Store {
     Store::open(&config(directory.path())).unwrap()
 }
 
-/// Continues the pass through these partitions, and counts the records.
+/// Continues the scrub through `partitions`, and returns the number of records verified.
 fn scrub(store: &Store, partitions: Range<u32>, bits: u8) -> u64 {
     let mut verified = 0;
     for prefix in partitions {

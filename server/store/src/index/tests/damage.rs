@@ -38,7 +38,7 @@ impl Fixture {
         sound
     }
 
-    /// Changes an entry on disk. An empty key removes it.
+    /// Applies `harm` to an index entry on disk. If `harm` empties the key, the entry is deleted.
     pub(super) fn harm(&self, prefix: &[u8], at: usize, harm: Harm) {
         self.settle();
         self.checkpoint();

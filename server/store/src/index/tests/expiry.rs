@@ -53,7 +53,7 @@ impl Fixture {
         }
     }
 
-    /// The same up to now, with only the number of records.
+    /// Like `sweep_until` at the current time, but reports only the number of records read.
     fn sweep(&self, purpose: Purpose) -> (Vec<StoreKey>, usize) {
         let now = self.now();
         let (found, (_, records)) = self.sweep_until(Horizon { expired: now, written: now }, purpose);

@@ -37,7 +37,7 @@ impl Fixture {
         self.store.read_feed(&request("default")).unwrap().end
     }
 
-    /// The logged keys, sorted; `None` at a gap.
+    /// Returns the logged keys, sorted, or `None` if the log reports a gap.
     fn read_log(&self, mut request: Request) -> Option<Vec<Bytes>> {
         let mut keys = Vec::new();
         loop {
@@ -63,7 +63,7 @@ fn the_log_survives_a_crash_and_an_old_copy_rejects_later_positions() {
     node.put(keys("default", 0..200), 0);
     let (copy, common) = (node.crashed(), node.end());
     node.put(keys("default", 200..205), 0);
-    // Stored logs continue before the node has named them.
+    // Existing logs stay enabled after a restart, even before the node configures them.
     copy.put(keys("default", 300..310), 0);
     let copy = copy.logging(&["default"], DAY_MS);
     assert_eq!(copy.logged_after(&[]), Some((0..200).chain(300..310).map(name).collect()));

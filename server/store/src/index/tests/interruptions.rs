@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Fixture {
-    /// Lets jobs make this many steps, and waits for them. `None` lets them run freely again.
+    /// Lets index jobs run `steps` more steps, and waits for those. `None` removes the limit.
     fn allow_steps(&self, steps: Option<usize>) {
         let shard = self.store.shard(0);
         *shard.indexes.steps_left.lock().unwrap() = steps;
@@ -47,7 +47,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 pub(super) fn a_half_built_index_is_not_served_and_misses_no_write_with_or_without_a_crash() {
     let (node, all) = (Fixture::unprepared(), Query { limit: 5_000, ..page() });
-    // More than one step adds.
+    // More items than one build step indexes.
     node.put((0..4_200).map(item), 0);
     let node = node.prepare();
     node.allow_steps(Some(0));

@@ -54,10 +54,10 @@ use crate::{
 #[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
 pub(crate) mod pages;
 
-/// The number of keys. In these tests, a checkpoint uses one transaction for every two.
+/// Number of keys. In these tests, a checkpoint (memtable flush) uses one transaction for every two keys.
 const KEYS: u64 = 60;
 
-/// Text that a dictionary shrinks far more than zstd alone.
+/// Returns JSON text that compresses far better with a dictionary than without.
 pub(crate) fn json(number: u64) -> Vec<u8> {
     let mut random = Random::new(1);
     let fields: Vec<_> = (0..40).map(|_| format!(r#""{:x}":true"#, random.next_u64())).collect();

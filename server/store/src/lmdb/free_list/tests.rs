@@ -10,7 +10,7 @@ use crate::lmdb::{guard, schema::TREES, tables::Tables};
 
 thread_local!(pub(super) static ENTRIES_READ: Cell<usize> = const { Cell::new(0) });
 
-/// Commits values of the given lengths, or deletes.
+/// Commits values of the given lengths. A length of `None` deletes the key.
 fn write(tables: &Tables, changes: impl IntoIterator<Item = (u64, Option<usize>)>) -> heed::Result<()> {
     let changes: Vec<_> = changes.into_iter().map(|(key, length)| (key.to_be_bytes(), length)).collect();
     let checked = guard::check_before_write(tables, changes.iter().map(|(key, length)| (TREES, &key[..], *length)))?;
@@ -26,7 +26,7 @@ fn write(tables: &Tables, changes: impl IntoIterator<Item = (u64, Option<usize>)
     Ok(())
 }
 
-/// Tables whose free list has this many entries of about 20 pages.
+/// Creates tables whose free list has `entries` entries of about 20 pages each.
 fn with_free_entries(directory: &Path, entries: usize) -> Tables {
     let tables = Tables::create(directory, 1 << 30).unwrap();
     let overwrite = |_| write(&tables, (0..16).map(|key| (key, Some(3_000)))).unwrap();

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// An environment whose table has entries of all kinds, and what they are.
+/// Creates an environment whose table has entries of all kinds. Also returns those entries.
 fn filled(directory: &std::path::Path) -> (Environment, BTreeMap<Vec<u8>, Vec<u8>>) {
     let environment = Environment::open(directory, 1 << 26).unwrap();
     let mut model = BTreeMap::new();
@@ -66,7 +66,7 @@ fn a_file_is_truncated_if_it_lacks_a_page_in_use_and_not_if_lmdb_left_free_ones_
     let directory = tempfile::tempdir().unwrap();
     let environment = Environment::open(directory.path(), 1 << 28).unwrap();
     let (path, mut short) = (directory.path().join(DATA_FILE), 0);
-    // From the 256th transaction on, the keys of the list of free pages do not ascend as bytes.
+    // From the 256th transaction on, the free list's integer keys are no longer in byte order.
     for round in 0..260_u32 {
         let mut transaction = environment.env.write_txn().unwrap();
         environment.metadata.put(&mut transaction, &round.to_be_bytes(), &[1; 3_000]).unwrap();

@@ -45,7 +45,7 @@ const STEPS: usize = 60;
 const KEYS: u64 = 32;
 const MAP_BYTES: u64 = 16 << 20;
 
-/// The journal is small, so that some groups of writes do not fit into it.
+/// Settings for a journal so small that some group commits do not fit into it.
 const SETTINGS: Settings = Settings { identity: [7; 16], segment_bytes: 3 * 4_096, segments_max: 3 };
 
 type Model = BTreeMap<StoreKey, Bytes>;
@@ -60,9 +60,9 @@ struct Schedule<'d> {
     directory: &'d Path,
     disk: SimulatedDisk,
     random: Random,
-    /// What was acknowledged.
+    /// The expected contents, according to the acknowledged writes.
     model: Model,
-    /// The same, plus a group whose outcome was never reported.
+    /// `model` plus a group commit whose outcome was never reported.
     unsure: Option<Model>,
     /// A counter that makes every value unique.
     count: u64,

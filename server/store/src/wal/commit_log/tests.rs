@@ -64,7 +64,7 @@ fn group(entries: &[(&[u8], Option<&[u8]>)]) -> Changeset {
     changes
 }
 
-/// What is in the tables alone.
+/// Returns the contents of the LMDB tables, without the overlays.
 fn stored(tables: &Tables) -> Model {
     let transaction = tables.env.read_txn().unwrap();
     let entries = tables.records.iter(&transaction).unwrap();

@@ -50,7 +50,7 @@ fn written() -> (TempDir, Store) {
     (directory, store)
 }
 
-/// Stops a store after this many transactions of a checkpoint.
+/// Simulates a crash after this many transactions of a checkpoint.
 fn crash(store: Store, transactions: usize) {
     store.shard(0).tables.parts_until_failure.store(transactions, Ordering::Relaxed);
     store.shard(0).queue.wait_for_checkpoint();
@@ -64,7 +64,7 @@ fn last_transaction(store: &Store) -> usize {
 #[test]
 fn a_store_serves_before_any_transaction_however_often_its_checkpoint_is_interrupted() {
     let (directory, mut store) = written();
-    // Within the change log, the partition rows and the records.
+    // These counts interrupt the checkpoint in the change log, in the partition metadata and in the records.
     for (keys, transactions) in (60..).zip([0, 1, 8, 28]) {
         let expected = last_transaction(&store) + transactions;
         crash(store, transactions);
