@@ -33,7 +33,7 @@ const KEYS: u64 = 1_000;
 
 /// Maximum average number of layouts sent per client and ring change. The margin above 1 allows for extra requests when
 /// two changes come close together.
-const ERROR_SAMPLES_MAX: f64 = 1.1;
+const LAYOUTS_SENT_MAX: f64 = 1.1;
 
 /// The counters of the nodes, and when they were read.
 #[derive(Clone, Copy, Debug)]
@@ -118,7 +118,7 @@ async fn change(ring: &ResizableCluster, watcher: &Client, clients: &[Client], n
     progress("refresh-storm", &seen);
     // Besides those with a reason, every client asks at intervals.
     let by_itself = 1.5 * after.at.duration_since(before.at).as_secs_f64() / REFRESH_INTERVAL.as_secs_f64();
-    (seen, ignorant == 0 && told <= ERROR_SAMPLES_MAX && asked <= told + by_itself + 0.1)
+    (seen, ignorant == 0 && told <= LAYOUTS_SENT_MAX && asked <= told + by_itself + 0.1)
 }
 
 async fn connect(ring: &ResizableCluster, count: usize) -> Vec<Client> {

@@ -313,8 +313,7 @@ fn operators_see_how_far_a_partition_is_and_that_nothing_is_left_when_it_has_mov
             seen.insert(transfer.state.name());
         }
     }
-    for state in [TransferState::Copying, TransferState::ViewFencing, TransferState::Merging, TransferState::Retiring]
-    {
+    for state in [TransferState::Copying, TransferState::ViewFencing, TransferState::Merging, TransferState::Retiring] {
         assert!(seen.contains(state.name()), "{seen:?}");
     }
     let totals = world.maintenance(3).transfer_totals();
