@@ -43,7 +43,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 pub async fn run(host: &impl Host, mut autopilot: Autopilot) {
     let mut epoch = 0;
     loop {
-        // Closes the connections to former members, too.
+        // A new epoch also closes the connections to former members.
         if std::mem::replace(&mut epoch, host.ring().epoch()) != epoch {
             host.disconnect();
         }
@@ -70,7 +70,7 @@ async fn step(host: &impl Host, autopilot: &mut Autopilot) -> Result<Option<Acti
 }
 
 async fn round(host: &impl Host, autopilot: &mut Autopilot) -> Result<Activity, Failure> {
-    // Taken first, so that every member of this layout is asked.
+    // Read the ring first, so that every member of this layout is queried.
     let ring = host.ring();
     let layout = Arc::clone(ring.newest());
     let survey = collect_reports(host).await?;

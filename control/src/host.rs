@@ -28,7 +28,7 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
     /// The monotonic clock.
     fn uptime(&self) -> Duration;
     fn random(&self) -> u64;
-    /// With zero, yields to other tasks.
+    /// A zero duration yields to other tasks.
     async fn sleep(&self, duration: Duration);
     /// Runs slow or disk-bound work off this thread. It completes even if the caller is cancelled. A panic is an error.
     async fn blocking<T: Send + 'static>(
@@ -86,7 +86,7 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
     }
 }
 
-/// What the simulator changes, because its runs are short and its rings small.
+/// Parameters that the simulator overrides, because its runs are short and its rings small.
 pub struct Tuning {
     /// An audit's pause before it sets the audit fence. A write that takes longer from one node to another is refused
     /// once, like a lost one.
@@ -119,7 +119,8 @@ pub trait Peers {
     /// Fetches the successor of a layout.
     async fn next_layout(&self, from: &Member, parent: &Layout) -> Result<Layout, Failure>;
     async fn reap(&self, to: &Member, request: &reap::Request) -> Result<reap::Reply, Failure>;
-    /// Exchanges staged changes and departures with another node; the reply has the merged ones, or no changes if it adds none.
+    /// Exchanges staged changes and departures with another node; the reply has the merged ones, or no changes if it
+    /// adds none.
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure>;
     /// Exchanges cluster settings with another node; the reply has the merged ones.
     async fn send_settings(&self, to: &Member, request: &SettingsRequest) -> Result<SettingsReply, Failure>;
@@ -148,7 +149,8 @@ pub trait Replica {
     /// Returns an [`Answer::Page`].
     fn scan(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<Answer, Failure>;
     async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>>;
-    /// Visits the next entries of a cache in a partition, and perhaps other records. Returns where to continue, if anywhere.
+    /// Visits the next entries of a cache in a partition, and perhaps other records. Returns where to continue, if
+    /// anywhere.
     fn scan_cache(
         &self,
         bucket: &str,

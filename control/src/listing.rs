@@ -15,7 +15,8 @@ use schema::{
 
 use crate::members::Members;
 
-/// A delete of whatever a read at the operation's consistency level finds. The operation gets its id when it begins.
+/// Deletes the versions that a read at the operation's consistency level finds. Its operation ID is assigned when it
+/// starts.
 const DELETE: Action = Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 };
 
 /// Fails unless this node owns a partition and has received all of it, and the owners have not changed since the
@@ -51,7 +52,7 @@ pub fn check_scan(
     is_complete: impl Fn(u32) -> bool,
 ) -> Result<Option<StoreKey>, Failure> {
     let layout = known.layout();
-    // With other partition numbers, a scan would silently miss keys.
+    // If the partitions have been renumbered, a scan would silently miss keys.
     if epoch != 0 && known.ring.layout(epoch).is_none_or(|theirs| theirs.partition_bits != layout.partition_bits) {
         let message = format!(
             "the number of partitions may differ between epoch {} and epoch {epoch}; fetch the ring and start the scan again",
@@ -68,7 +69,7 @@ pub fn check_scan(
     after.map_err(|_| Failure::new(ErrorCode::InvalidRequest, "cursor: not issued by this node"))
 }
 
-/// Checks the request for a page of a count or a deletion. `name` is this node's.
+/// Checks the request for a page of a count or a deletion. `name` is this node's name.
 pub fn check_cursor(
     known: &Members,
     name: &str,

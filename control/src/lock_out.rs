@@ -50,7 +50,7 @@ const SETTING_HAD_CUSTODIANS: &str = "audit.custodians";
 /// The lock-out state that the audit leader keeps between audits.
 #[derive(Default)]
 pub(crate) struct LockOuts {
-    /// Since when each replaced node has missed every audit.
+    /// For each replaced node, the time since which it has missed every audit.
     silent: BTreeMap<NodeId, Duration>,
 }
 
@@ -135,8 +135,8 @@ pub async fn reject_for_operator(host: &impl Host, node: NodeId) -> Result<(), F
     host.blocking(move |host| host.lock_out(node)).await
 }
 
-/// Must succeed before a lock-out is stored anywhere, since it can't be taken back. A rejoin first seals a majority of the
-/// acceptors, and this stores a bar on a majority. Both are settings, so at least one of the two sees the other.
+/// Must succeed before a lock-out is stored anywhere, since it can't be taken back. A rejoin first seals a majority of
+/// the acceptors, and this stores a bar on a majority. Both are settings, so at least one of the two sees the other.
 async fn bar_rejoins(host: &impl Host, mut nodes: Vec<NodeId>) -> Result<(), Failure> {
     nodes.retain(|node| !host.state().departures.get().is_locked_out(*node));
     if nodes.is_empty() || host.own_versions().cluster < Feature::Custodians.since() {
@@ -226,15 +226,17 @@ pub fn skip_handoff(node: &impl ClusterState, request: &ReplicaRequest) -> Optio
     let state = node.layout().members.iter().find(|member| member.id == me).map(|member| member.state);
     match state {
         Some(MemberState::Active) => None,
-        // The ring has given up the keys that this node is locked out of, so they count as delivered. Their refusals would
-        // hold up the other records, and the departure, forever. Nothing waits for a rejected node, so it keeps its data.
+        // The ring has abandoned the keys that this node is locked out of, so they count as delivered. Their refusals
+        // would hold up the other records, and the departure, forever. Nothing waits for a rejected node, so it keeps
+        // its data.
         Some(MemberState::Leaving) => {
             let departures = node.state().departures.get();
             let is_given_up =
                 departures.of(me) == Some(Departure::Replaced) && departures.locks_out_key(me, &request.store_key);
             is_given_up.then_some(RoundAnswer::Peer(ReplicaReply::Stored))
         }
-        // A peer with an older layout that does not list this node would take it for a new one, and store its old records.
+        // A peer with an older layout that does not list this node would take it for a new one, and store its old
+        // records.
         Some(MemberState::Lost | MemberState::Gone) | None => {
             (!bug::is_on(Bug::RemovedNodeHeard)).then(|| RoundAnswer::Peer(ReplicaReply::Failed(refusal())))
         }
@@ -262,7 +264,8 @@ pub(crate) fn check_participant(host: &impl Host) -> Result<(), Failure> {
         // It would note the records that it can't hand over, and so keep their tombstones forever.
         "the node was replaced and is locked out"
     } else if is_sealed && has_leaving(&layout) && host.members().is_acceptor(host.id()) {
-        // The proposer may have missed these departures. It would not hand them over, or would let a locked-out node rejoin.
+        // The proposer may have missed these departures. It would not hand them over, or would let a locked-out node
+        // rejoin.
         "a ring change is being decided"
     } else {
         return Ok(());

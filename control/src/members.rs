@@ -26,7 +26,7 @@ impl Members {
         Self { me: indexes.get(&me).copied(), indexes, is_large: topology::is_large(ring.newest()), ring }
     }
 
-    /// Lowers the size from which a ring is large, so that small simulated rings take those paths too.
+    /// Lowers the threshold for a large ring, so that small simulated rings exercise the same code paths.
     #[must_use]
     pub fn large_from(self, nodes: usize) -> Self {
         Self { is_large: self.is_large || self.nodes() >= nodes, ..self }

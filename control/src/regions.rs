@@ -64,7 +64,7 @@ use self::{
 
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Most bytes that are queued for one region. Further writes reach it by anti-entropy.
+    /// The maximum number of bytes queued for one region. Further writes reach it by anti-entropy.
     pub queue_bytes_max: usize,
     /// The interval between two syncs of a partition.
     pub sync_interval_ms: u64,
@@ -76,16 +76,16 @@ pub struct Config {
     pub tick_ms: u64,
 }
 
-/// One node's part in replication between regions. It lives on one thread.
+/// One node's cross-region replication. It runs on a single thread.
 pub struct Replicator<H> {
     host: H,
     config: Config,
     links: RefCell<BTreeMap<RegionId, Rc<Link>>>,
     /// Notified when the list of regions has changed.
     changed: Signal,
-    /// Work that holds records which it may still send.
+    /// Tracks the tasks that hold records which they may still send.
     in_flight: InFlight,
-    /// Imports must present it. Replacing it invalidates those that are still in the network.
+    /// The token that imports must present. Replacing it invalidates the imports that are still in flight.
     token: Cell<u64>,
     /// The lowest import fence that this node accepts in an import's tag, and the one with which it tags imports.
     import_fence: Cell<u64>,

@@ -64,7 +64,7 @@ pub(crate) struct BucketQueue {
 pub(crate) struct BucketRequest {
     pub(crate) change: SetBucket,
     pub(crate) author: String,
-    /// Whether a proposal that included it may still be decided.
+    /// Whether a proposal that included this request may still be decided.
     pub(crate) is_in_doubt: AtomicBool,
     pub(crate) result: OnceLock<CommitResult>,
 }
@@ -205,8 +205,10 @@ pub trait ClusterState: TableStore + Sized {
         })
     }
 
-    /// Merges a peer's staged changes and departures. Returns this node's report, and whether the merged ones match the peer's
-    /// `digest`. They grow with the ring, so the report leaves them out then, and also if the peer only compares. Blocks.
+    /// Merges a peer's staged changes and departures. Returns this node's report, and whether the merged ones match the
+    /// peer's
+    /// `digest`. They grow with the ring, so the report leaves them out then, and also if the peer only compares.
+    /// Blocks.
     fn answer_stage(
         &self,
         changes: &[u8],
@@ -237,8 +239,8 @@ pub trait ClusterState: TableStore + Sized {
         edit_departures(self, |known| known.merge(other))
     }
 
-    /// Adds the departures in the next layout. A node that another one replaces does not come back, because an operator asked for the
-    /// replacement. Blocks.
+    /// Adds the departures in the next layout. A node that another one replaces does not come back, because an operator
+    /// asked for the replacement. Blocks.
     fn follow_departures(&self, before: &Layout, layout: &Layout) {
         let staged = self.staged().map(|staged| staged.pending(before)).unwrap_or_default();
         let state = |id: NodeId| layout.index_of(id).and_then(|at| layout.member(at)).map(|member| member.state);
@@ -293,7 +295,8 @@ pub trait ClusterState: TableStore + Sized {
         self.edit_settings(None, |settings| settings.set(name, value, self.wall_ms(), self.id())).map(drop)
     }
 
-    /// Prepares the directory if that is asked for, and merges the settings of another node. Blocks until both are durable.
+    /// Prepares the directory if that is asked for, and merges the settings of another node. Blocks until both are
+    /// durable.
     fn join_settings(&self, request: &SettingsRequest) -> Result<SettingsReply, Failure> {
         let settings = self.edit_settings(request.prepare, |settings| settings.merge(&request.settings))?;
         Ok(SettingsReply { settings, versions: self.own_versions() })
@@ -328,8 +331,8 @@ pub trait ClusterState: TableStore + Sized {
         Err(Failure::with_message(code, message))
     }
 
-    /// The members that must support a cluster version. One that has left or was replaced may return to hand over its data; then it gets
-    /// the version in the handshake, or is refused.
+    /// The members that must support a cluster version. One that has left or was replaced may return to hand over its
+    /// data; then it gets the version in the handshake, or is refused.
     fn counted_members<'l>(&self, layout: &'l Layout) -> Vec<&'l Member> {
         layout.members.iter().filter(|member| self.counts(member)).collect()
     }
@@ -344,7 +347,8 @@ pub trait ClusterState: TableStore + Sized {
         RebalanceReport::new(known.me, known.layout(), &self.partition_statuses(), self.has_hints())
     }
 
-    /// Whether this node owns no partition any more, and also has no partition data and no hints left that other nodes need.
+    /// Whether this node owns no partition any more, and also has no partition data and no hints left that other nodes
+    /// need.
     fn has_handed_over(&self) -> bool {
         let known = self.members();
         let layout = known.layout();
@@ -392,8 +396,8 @@ fn bar_setting(layout: &Layout, id: NodeId) -> Option<String> {
     Some(format!("{BAR_PREFIX}{index}"))
 }
 
-/// A hash of encoded staged changes and departures; never 0. It skips the epoch that the departures begin with, or every node would
-/// differ just after a commit, and exchange the whole list.
+/// A hash of encoded staged changes and departures; never 0. It skips the epoch that the departures begin with, or
+/// every node would differ just after a commit, and exchange the whole list.
 pub fn staging_digest(changes: &[u8], departures: &[u8]) -> u64 {
     let entries = departures.get(size_of::<u64>()..).unwrap_or_default();
     xxh3_64_with_seed(changes, xxh3_64(entries)).max(1)

@@ -17,10 +17,10 @@ use schema::convert::StageReply;
 
 use crate::{ClusterState, Host, members::is_present, state::staging_failure};
 
-/// How long a node may take to send what it has staged, connecting included.
+/// The timeout for a node to send its staged changes, including the time to connect.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The same for a node that has left the ring, which is usually shut down.
+/// The timeout for a node that has left the ring, which is usually shut down.
 const DEPARTED_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a node with an older ring waits for the missing layouts before it answers.
@@ -30,11 +30,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct MemberReports {
     /// The merged staged changes of all nodes.
     pub(crate) staged: StagedChanges,
-    /// The reports of all nodes that answered, this one included. By node identity, because indexes may belong to other nodes in the layout
-    /// that is planned. Use `staged` instead of their `changes`, which may be empty.
+    /// The reports of all nodes that responded, including this one. They are keyed by node ID, because the planned
+    /// layout may give the indexes to other nodes. Use `staged` instead of their `changes`, which may be empty.
     pub(crate) answers: Vec<(NodeId, StageReply)>,
-    /// The nodes that did not answer, without those that have left the ring; sorted by their names. By node identity, because a node that
-    /// replaces another may have its name.
+    /// The nodes that did not respond, except those that have left the ring, sorted by name. Each has its node ID,
+    /// because a replacement may have the same name as the node that it replaces.
     pub(crate) away: Vec<(String, NodeId)>,
     /// The nodes that had left the ring at the time of the survey. See [`Self::departures_under`].
     pub(crate) departures: Departures,
@@ -46,7 +46,7 @@ pub(crate) struct MemberReports {
 pub(crate) struct ClockOffset {
     /// How far the node's clock is ahead of this node's.
     pub(crate) ahead_ms: i64,
-    /// The error of that measurement: half the time that the answer took.
+    /// The error of that measurement: half the round-trip time.
     pub(crate) uncertainty_ms: u32,
 }
 
@@ -60,7 +60,7 @@ impl MemberReports {
         self.answers.iter().any(|(answered, _)| *answered == node)
     }
 
-    /// Whether a node did not answer that should have.
+    /// Whether a node was expected to respond, but did not.
     pub(crate) fn is_away(&self, node: NodeId) -> bool {
         self.away.iter().any(|(_, away)| *away == node)
     }
@@ -70,14 +70,14 @@ impl MemberReports {
         self.away.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether a node answered that may have records which no other node has. One that has left has handed off all of
-    /// them, and those of a rejected one are refused in any case.
+    /// Whether a node responded and may hold the only copy of some records. A node that has left has handed off all its
+    /// records, and those of a rejected node are refused anyway.
     pub(crate) fn may_have_sole_copies(&self, layout: &Layout, node: NodeId) -> bool {
         self.has_answered(node)
             && !matches!(self.departures_under(layout).of(node), Some(Departure::Left | Departure::Rejected))
     }
 
-    /// Roughly how many bytes of records the nodes that answered have.
+    /// The approximate size of the records on the nodes that responded.
     pub(crate) fn bytes(&self) -> u64 {
         self.answers.iter().map(|(_, answer)| answer.bytes).sum()
     }
@@ -113,8 +113,8 @@ impl MemberReports {
 }
 
 impl ClockOffset {
-    /// Compares the time in a reply with this node's clock; `asked_ms` is the time of the request, `took` the duration of the call. Nodes
-    /// of earlier versions report no time.
+    /// Compares the time in a reply with this node's clock; `asked_ms` is the time of the request, `took` the duration
+    /// of the call. Nodes of earlier versions report no time.
     fn new(answer: &StageReply, asked_ms: u64, took: Duration) -> Option<Self> {
         let uncertainty_ms = u32::try_from(took.as_millis() / 2).unwrap_or(u32::MAX);
         let expected = i128::from(asked_ms) + i128::from(uncertainty_ms);
@@ -141,7 +141,8 @@ pub(crate) async fn collect_reports_from(
     let wanted =
         known.others().map(|(_, member)| member).filter(|member| is_present(member.state) && is_wanted(member.id));
     let (skipped, asked): (Vec<&Member>, Vec<&Member>) = wanted.partition(|member| host.is_skipped(member.id));
-    // The lists of staged changes grow with the ring and are mostly equal, so each distinct one is kept and merged only once.
+    // The lists of staged changes grow with the ring and are mostly equal, so each distinct one is kept and merged only
+    // once.
     let mut lists: BTreeMap<Vec<u8>, &Member> = BTreeMap::new();
     let answers = stream::iter(asked)
         .map(|member| {

@@ -12,7 +12,7 @@ pub trait ClusterTable: Clone + Default + PartialEq {
     const ENCODE: fn(&Self) -> Vec<u8>;
     const DECODE: fn(&[u8]) -> Result<Self, String>;
 
-    /// Joins another replica into this one.
+    /// Merges another replica into this one.
     fn merge(&mut self, other: &Self);
 
     /// Decodes what [`TableStore::save`] stored. A table that was never saved is empty.

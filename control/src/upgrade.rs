@@ -54,7 +54,8 @@ pub async fn raise(host: &impl Host, target: ClusterVersion) -> Result<(), Failu
     Ok(())
 }
 
-/// Fails unless the cluster version has a feature. `is_in_use`: the cluster has used it since before it had a version.
+/// Fails unless the cluster version supports a feature. `is_in_use` means that the cluster's use of the feature
+/// predates cluster versions.
 pub async fn require(host: &impl Host, feature: Feature, is_in_use: bool) -> Result<(), Failure> {
     let version = feature.since();
     if host.own_versions().cluster >= version {
@@ -63,8 +64,8 @@ pub async fn require(host: &impl Host, feature: Feature, is_in_use: bool) -> Res
     survey_latest(host).await?;
     let (state, own) = (host.upgrade_state(|_| false), host.own_versions());
     let what = format!("{feature} need cluster version {version}");
-    // No member has to prepare for this version. Where nothing suggests a member that lacks it, as in a ring that this release has
-    // founded, an absent one does not block; if it lacks the version after all, it is refused when it returns.
+    // No member has to prepare for this version. If there is no sign of a member that lacks it, as in a ring founded by
+    // this release, an absent member does not block. If it does lack the version, it is refused when it returns.
     let is_presumed = version == ClusterVersion::USERS && (is_in_use || own.prepared > version);
     match state.obstacle(version).filter(|_| own.cluster < version) {
         Some(Obstacle::TooOld(_)) => Err(too_old(&state, &what, version)),
@@ -80,7 +81,7 @@ pub async fn require(host: &impl Host, feature: Feature, is_in_use: bool) -> Res
     }
 }
 
-/// Sends this node's settings to a member and merges the reply. A member of a release without settings is sent nothing.
+/// Sends this node's settings to a member and merges the reply. Skips a member whose release predates settings.
 pub async fn exchange_settings(
     host: &impl Host,
     member: &Member,

@@ -24,9 +24,9 @@ use crate::{
 /// Identifies one attempt to get a layout decided. Higher ballots preempt lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ballot {
-    /// Counts attempts; 0 is no ballot.
+    /// The attempt counter; 0 means no ballot.
     pub round: u64,
-    /// The node that proposes, so that no two nodes make the same ballot.
+    /// The proposing node, which makes ballots unique across nodes.
     pub proposer: NodeId,
 }
 
@@ -50,28 +50,28 @@ pub enum AcceptorReply {
     Accepted,
     /// A higher ballot was promised.
     Refused(Ballot),
-    /// The epoch is decided already; this is the newest epoch the acceptor has.
+    /// The epoch is already decided. Contains the acceptor's newest epoch.
     Decided(u64),
-    /// The acceptor does not have the layout before that epoch; this is its newest epoch.
+    /// The acceptor lacks the parent layout of that epoch. Contains the acceptor's newest epoch.
     Behind(u64),
-    /// The acceptor can't or must not vote for this.
+    /// The acceptor can't or must not vote on this proposal.
     Failed(AcceptorError),
 }
 
 /// Why an acceptor does not vote. Nothing was promised or accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AcceptorError {
-    /// The layout before does not name the node as an acceptor.
+    /// The parent layout does not name this node as an acceptor.
     NotAcceptor,
-    /// The node lost its record of what it had promised, and votes again only about a later epoch.
+    /// The node lost its stored promises, and votes again only on a later epoch.
     PromisesLost,
     /// The proposed bytes are not a valid layout.
     Bytes(DecodeError),
-    /// The proposed layout may not follow the present one.
+    /// The proposed layout is not a valid successor of the current one.
     Succession(SuccessionError),
 }
 
-/// What an acceptor has promised and accepted about one epoch.
+/// An acceptor's promise and accepted value for one epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acceptor {
     epoch: u64,
@@ -82,13 +82,13 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// An acceptor that has promised nothing yet about the epoch after `newest`.
+    /// An acceptor that has made no promise yet for the epoch after `newest`.
     pub fn new(newest: u64) -> Self {
         Self { epoch: newest.saturating_add(1), promised: Ballot::NONE, accepted: None, has_lost_promises: false }
     }
 
-    /// The state that the node had made durable, under the newest layout it has; `None` if there is none. When the
-    /// bytes are damaged, the acceptor does not vote about this epoch.
+    /// Restores an acceptor from its durable state (`None` if there is none), given the epoch of the node's newest
+    /// layout. If the bytes are corrupt, the acceptor does not vote on the next epoch.
     pub fn restore(newest: u64, bytes: Option<&[u8]>) -> Self {
         let Some(bytes) = bytes.filter(|_| !is_on(Bug::AcceptorForgets)) else { return Self::new(newest) };
         let mut acceptor =

@@ -53,7 +53,7 @@ const DEAD_PERCENT_MAX: usize = 5;
 pub struct Autopilot {
     options: Options,
     last_round: Tick,
-    /// Newcomers that answer.
+    /// Joining nodes that respond.
     answering: Timers,
     /// Members that a majority of the acceptors can't reach, or at whose address a newcomer answers.
     absent: Timers,
@@ -70,7 +70,7 @@ pub struct Options {
     pub splits_partitions: bool,
 }
 
-/// What a node knows at the end of a round of reports.
+/// The cluster state that a node has collected in one round of reports.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
     pub me: NodeId,
@@ -86,7 +86,7 @@ pub struct Observation<'a> {
     pub reports: &'a BTreeMap<NodeId, Report>,
 }
 
-/// What one node reports about itself.
+/// A node's status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The epoch of its newest layout.
@@ -164,7 +164,8 @@ impl Autopilot {
         Self { options, ..Self::default() }
     }
 
-    /// Restarts the timers. A driver calls this when it skips a round because the autopilot is off, paused or led elsewhere.
+    /// Restarts the timers. A driver calls this when it skips a round because the autopilot is off, paused or led
+    /// elsewhere.
     pub fn stand_by(&mut self) {
         if !bug::is_on(Bug::TimerSurvivesPause) {
             *self = Self::new(self.options);
@@ -222,10 +223,12 @@ impl Autopilot {
         self.dead.update(seen.now, absent().filter(|member| !is_outage && !seen.has(Mark::Maintenance, member)));
     }
 
-    /// What remains to be stored after a commit. It is derived from the layout, so it survives the committing node's crash.
+    /// What remains to be stored after a commit. It is derived from the layout, so it survives the committing node's
+    /// crash.
     fn bookkeeping(&self, seen: &Observation<'_>, policy: &Policy) -> Vec<Update> {
         let is_dead = |id| policy.remove_dead_after_ms.is_some_and(|ms| self.dead.remaining_ms(id, seen.now, ms) == 0);
-        // A node that loses its disk while leaving comes back as a plain newcomer, and can never report that it has left.
+        // A node that loses its disk while leaving comes back as a plain newcomer, and can never report that it has
+        // left.
         let is_displaced =
             |old: &Member| active(seen.layout()).any(|new| new.addresses == old.addresses && seen.answers(new.id));
         let removed = seen

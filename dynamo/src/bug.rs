@@ -24,7 +24,7 @@ bugs! {
     ReuseDotAfterForgetting,
     /// An attempt of a write creates a version although its clock limit has passed.
     LateAttemptMinted,
-    /// A retry does not name its earlier attempts, so only clocks stop them, and nothing pins their duplicates.
+    /// A retry does not name its earlier attempts, so only clocks stop them, and their duplicates are not pinned.
     RetrySetsNoFence,
     /// A retry is remembered only as long as any overwritten operation.
     RetryNotPinned,
@@ -36,7 +36,7 @@ bugs! {
     ClockBelowFence,
     /// A delete without a context does not merge the record that it has read.
     DeleteDropsFence,
-    /// A write with a context does not take over the write fence and pins that its read has seen.
+    /// A write with a context does not inherit the write fence and pins that its read has seen.
     ContextSkipsGuard,
     /// A record is reaped together with its write fence.
     ReapForgetsFence,
@@ -46,7 +46,7 @@ bugs! {
     DuplicatesCancelEachOther,
     /// A client accepts the acknowledgement of an attempt although it has sent another since.
     EarlierAttemptAcknowledged,
-    /// A first owner that was away coordinates puts without reading from the other owners.
+    /// A first owner that has been down coordinates puts without reading from the other owners.
     ReturnedOwnerTrustsItself,
     /// An owner other than the first coordinates puts without reading from the other owners.
     StandInTrustsItself,
@@ -54,7 +54,7 @@ bugs! {
     OldSyncCounts,
     /// A write is acknowledged before it is durable at its coordinator.
     AcknowledgeBeforeDurable,
-    /// Two replies of one node count as two.
+    /// Two replies from one node count twice toward a quorum.
     CountOneNodeTwice,
     /// A hint that was refused counts towards W.
     CountRefusedHint,
@@ -64,19 +64,19 @@ bugs! {
     DropChangedHint,
     /// A second hint for a key replaces the first instead of being merged with it.
     ReplaceHint,
-    /// A fallback goes on counting under its actor after its hints were delivered.
+    /// A fallback keeps using the same actor ID after its hints were delivered.
     FallbackKeepsActor,
-    /// A fallback that coordinates mints as if it kept no hint for the key.
+    /// A coordinating fallback creates a version without regard to its own hints for the key.
     FallbackForgetsItsHints,
-    /// A fallback's copy counts for a strict quorum.
+    /// A fallback's copy counts toward a strict quorum.
     FallbackCountsForQuorum,
     /// One bucket of a Merkle tree is never compared.
     SkipTreeBucket,
-    /// A write does not reach the Merkle tree.
+    /// A write does not update the Merkle tree.
     TreeMissesWrite,
-    /// The rebuild of an unreadable record does not reach the Merkle tree.
+    /// The rebuild of an unreadable record does not update the Merkle tree.
     TreeMissesRebuild,
-    /// A Merkle tree is compared by its keys alone, not by what is stored under them.
+    /// Merkle trees compare only keys, and ignore their versions.
     TreeIgnoresVersions,
     /// A sync pulls what the replica lacks and never pushes what its peer lacks.
     ExchangeOnlyPulls,
@@ -150,7 +150,7 @@ bugs! {
     MovedRowForgotten,
     /// An error of a replica is read as absence.
     ErrorReadAsAbsent,
-    /// A node whose data directory was wiped goes on under its old identity.
+    /// A node whose data directory was wiped keeps its old identity.
     WipedKeepsIdentity,
     /// A replica replies with a blind context: everything its actor ever counted, not what it counted for this key.
     ContextOfWholePartition,
@@ -231,7 +231,7 @@ bugs! {
     RegisterRetryAppliedTwice,
     /// A register is written although its value is not the one that the write was to replace.
     RegisterIgnoresContext,
-    /// A proposer of a register goes on under another view with a ballot that was promised under the one before.
+    /// A register's proposer keeps using a ballot that was promised under the previous view.
     RegisterLeadKeptAcrossViews,
     /// A read of a register is answered with the highest value although the owners differ.
     RegisterReadWithoutAgreement,
@@ -239,7 +239,7 @@ bugs! {
     RegisterChangesFirstAnswer,
     /// A write of a register counts as done when one owner has accepted it.
     RegisterAcceptedByOne,
-    /// A proposer goes on without a new promise after an acceptor has refused its ballot.
+    /// A proposer continues without a new promise after an acceptor has refused its ballot.
     RegisterKeepsLostLead,
     /// A proposer asks for promises again with a ballot that it has used before.
     RegisterBallotRepeated,
@@ -368,7 +368,7 @@ bugs! {
     UpdateWithoutId,
     /// The retry of an increment is counted like a first attempt.
     RetryAsFirstAttempt,
-    /// A client goes on in its lane after an attempt whose outcome is unknown.
+    /// A client keeps using its lane after an attempt whose outcome is unknown.
     LaneContinuesAfterRetry,
     /// Marks are evicted before they have cancelled their pending retries.
     MarksEvictedBeforeSettling,
@@ -382,7 +382,7 @@ bugs! {
     RebuildKeepsWriter,
     /// A replica keeps its writer after it has handed a partition over.
     HandoverKeepsWriter,
-    /// A writer that finds none of its dots in a state goes on as if it had written none.
+    /// A writer that finds none of its dots in a state continues as if it had written none.
     WriterNotReborn,
     /// A removed share returns when its writer adds to it before it learns of the removal.
     RemovedShareReturns,

@@ -25,10 +25,10 @@ use crate::{
 /// Clocks agree if they differ by at most this much.
 pub const TOLERANCE_MS: u64 = hlc::AHEAD_MS_MAX;
 
-/// The longest that operations wait for samples. A slower round trip gives no sample.
+/// The maximum time that operations wait for samples. A slower round trip yields no sample.
 pub const WAIT_MS: u64 = 2_000;
 
-/// A node asks for a sample after this long without one, which bounds how long a resumed machine stays unaware.
+/// A node requests a sample after this long without one, which bounds how long a resumed VM takes to detect its pause.
 pub const SAMPLE_INTERVAL_MS: u64 = 1_000;
 
 /// The median is taken over the latest samples of this many peers. Older ones may have drifted.
@@ -59,14 +59,14 @@ pub struct ClusterTime {
     base: TimeBase,
     system_origin: i64,
     peers: BTreeSet<NodeId>,
-    /// A sample outlasts its connection, so a partition does not expose the node to its own clock.
+    /// A sample outlives its connection, so a network partition does not leave the node relying on its own clock.
     samples: BTreeMap<NodeId, Sample>,
     /// The origins of discarded samples, until their peers reply again.
     discarded: BTreeMap<NodeId, i64>,
     unreachable: BTreeSet<NodeId>,
-    /// Since when the time awaits confirmation. Earlier samples may be from before the monotonic clock stopped.
+    /// Since when the time has been unconfirmed. Earlier samples may predate a pause of the monotonic clock.
     doubted_since: Option<Tick>,
-    /// The latest sample, if it disagreed with the time: its peer, and when it arrived.
+    /// The peer and arrival time of the latest sample, if that sample disagreed with the cluster time.
     dissent: Option<(NodeId, Tick)>,
     /// Samples that were requested earlier have been discarded.
     valid_since: Tick,
@@ -213,7 +213,8 @@ impl ClusterTime {
         if let Some((_, received)) = seconded {
             self.discard_samples(received.after(1), origin);
         } else if !confirms && last_origin.is_none_or(|last| !agree(origin, last)) {
-            // A peer that agreed until now starts a new wait. One whose clock keeps changing must not do so again and again.
+            // A peer that agreed until now starts a new wait. One whose clock keeps changing must not do so again and
+            // again.
             self.doubted_since.take_if(|_| previous.is_some_and(|it| agree(it.origin, self.base.origin)));
             if self.doubted_since.is_none() || previous.is_none() {
                 self.doubt(now.tick);

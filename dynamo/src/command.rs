@@ -17,13 +17,13 @@ use crate::{
     operation::{Action, Address, Failure, Operation, Outcome, StaleStamp},
 };
 
-/// How long an attempt may take to reach its coordinator's replica, not counting known delays. With less, clocks that
-/// are ahead by an accepted amount would cause refusals. With more, write fences would lie further in the future.
+/// How long an attempt may take to reach its coordinator's replica, not counting known delays. With a smaller margin,
+/// tolerated clock skew would cause refusals. With a larger one, write fences would lie further in the future.
 pub const MARGIN_MS: u64 = hlc::AHEAD_MS_MAX;
 
-/// How far a limit exceeds a write fence that is in the future, in ticks of the clock's counter. This leaves space for
-/// other writes of the key. The limit may become the next write fence, so with milliseconds, quick failures would
-/// outrun the wall clock.
+/// How far a limit exceeds a write fence that is in the future, in ticks of the clock's logical counter. This leaves
+/// space for other writes of the key. The limit may become the next write fence, so if the slack were in milliseconds,
+/// rapid failures would push the fence ahead faster than the wall clock advances.
 const SLACK: u64 = 256;
 
 /// Margins stop doubling at about a minute, the longest that a node works on an operation.
@@ -35,7 +35,7 @@ pub struct Command {
     pub attempt: Attempt,
 }
 
-/// What distinguishes the attempts of a write. Clients before 0.3.0 send the default.
+/// The fields that differ between attempts of one write. Clients before 0.3.0 send the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempt {
     /// The highest clock that its version may get; 0 for no limit.
@@ -53,21 +53,22 @@ pub struct Attempt {
     pub witness: Option<NodeIndex>,
 }
 
-/// Chooses the limits of one write. Only the caller that waits for the write may do that: a late attempt has no such
-/// caller, and so can't get past a write fence.
+/// Chooses the clock limits for the attempts of one write. Only the caller that waits for the write may do so: a late
+/// attempt has no such caller, and so can't get past a write fence.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attempts {
     last: Attempt,
     last_sent_ms: u64,
     refusal: Option<StaleStamp>,
     refusals: u8,
-    /// Refusals because of the time, not because of a write fence.
+    /// The number of attempts refused for arriving late, rather than by a write fence.
     delays: u8,
-    /// The widest margin of its attempts.
+    /// The largest margin of any attempt so far.
     margin_ms: u64,
 }
 
-/// The highest clocks in a caller's replies. Its later writes get higher ones, whichever node coordinates them.
+/// The highest clocks that a caller has seen in replies. Its later writes get higher clocks, whichever node coordinates
+/// them.
 #[derive(Debug, Default)]
 pub struct SeenClocks {
     lww: AtomicU64,

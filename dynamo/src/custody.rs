@@ -41,7 +41,7 @@ impl Custody {
     pub const OFF: Self = Self { fallbacks: None };
     pub const DEFAULT: Self = Self { fallbacks: Some(FALLBACKS_DEFAULT) };
 
-    /// What requests must follow.
+    /// The value in effect, which requests must obey.
     pub fn of(settings: &Settings) -> Self {
         let value = settings.get(SETTING_ENFORCED).filter(|_| settings.version() >= Feature::Custodians.since());
         value.map_or(Self::OFF, Self::parse)
@@ -60,8 +60,8 @@ impl Custody {
         Some((Self::changed_at(settings) << 4) | u64::from(fallbacks))
     }
 
-    /// The clock of the last change that took effect; 0 for none. A node refuses hints that were sent before it, for the
-    /// same reason as in [`Self::check_hint`].
+    /// The clock of the last change that took effect; 0 for none. A node refuses hints that were sent before it, for
+    /// the same reason as in [`Self::check_hint`].
     pub fn changed_at(settings: &Settings) -> u64 {
         settings.timestamp(SETTING_ENFORCED).map_or(0, |timestamp| timestamp.clock)
     }
@@ -146,8 +146,8 @@ impl Custody {
         ))
     }
 
-    /// Whether a node must fetch its caller's layout before it serves a request. The caller may have become a custodian in
-    /// that layout, and an audit under an older one would not wait for it.
+    /// Whether a node must fetch its caller's layout before it serves a request. The caller may have become a custodian
+    /// in that layout, and an audit under an older one would not wait for it.
     ///
     /// An owner that is one epoch ahead is a custodian either way, so a ring change does not delay the usual requests.
     pub fn needs_layout(

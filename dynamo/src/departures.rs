@@ -39,13 +39,13 @@ pub enum Departure {
     Rejected,
 }
 
-/// The nodes that departed, as far as this node knows.
+/// This node's record of the departed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Departures {
-    /// The epoch of the layout under which that holds.
+    /// The epoch of the layout under which the departures hold.
     epoch: u64,
     nodes: BTreeMap<NodeId, Departure>,
-    /// The replaced nodes that are on their way to [`Departure::Rejected`].
+    /// The lock-outs in progress: replaced nodes that are not yet [`Departure::Rejected`].
     lock_outs: BTreeMap<NodeId, LockOut>,
 }
 
@@ -62,9 +62,9 @@ impl Departures {
         self.nodes.iter().map(|(node, departure)| (*node, *departure))
     }
 
-    /// Follows the ring to a newer layout. A node that is active again has something to hand over again; and where
-    /// layouts were skipped, a node may have been active in between, so its departure is dropped too. A node whose
-    /// records are rejected, even in part, stays so as long as the layout lists it.
+    /// Advances to a newer layout. The departure of a node that is active again is dropped, because it will have new
+    /// data to hand over. If layouts were skipped, a node may have been active in between, so its departure is dropped
+    /// too. A node whose records are rejected, even in part, stays rejected as long as the layout lists it.
     pub fn follow(&mut self, layout: &Layout) {
         if layout.epoch <= self.epoch {
             return;
@@ -83,7 +83,7 @@ impl Departures {
         self.epoch = layout.epoch;
     }
 
-    /// Records a departure under the layout that was followed last; `false` if it was known.
+    /// Records a departure under the current layout. Returns `false` if it was already recorded.
     pub fn note(&mut self, node: NodeId, departure: Departure) -> bool {
         let is_new = self.of(node) < Some(departure);
         if is_new {

@@ -63,10 +63,10 @@ pub struct Exchange {
     /// Ranges still to be streamed, and where their differing children start.
     streams: Vec<(TreePath, Vec<u64>)>,
     stream_threshold: u64,
-    /// Whether it has waited before its first stream, for bulk writes or reaping to reach both replicas.
+    /// Whether the exchange has paused before its first stream, to let bulk writes or reaping reach both replicas.
     may_stream: bool,
     size: RoundSize,
-    /// The clock of this side's floor, while the other side's is still to be compared with it.
+    /// The clock of the local floor, until it has been compared with the peer's.
     floor_clock: Option<u64>,
     phase: Phase,
     report: ExchangeReport,
@@ -82,11 +82,11 @@ enum Direction {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExchangeReport {
-    /// Objects that were older or missing here, and were merged.
+    /// Objects that were stale or missing locally, and were merged.
     pub pulled: u64,
-    /// Objects that were older or missing at the other owner, and were merged there.
+    /// Objects that were stale or missing at the peer, and were merged there.
     pub pushed: u64,
-    /// Objects that differed and could not be merged for a reason in the object itself; the next sync finds them again.
+    /// Objects that differed, but whose merge was refused because of the object itself. The next sync finds them again.
     pub refused: u64,
     /// Unreadable records here, which must be rebuilt.
     pub corrupt: Vec<StoreKey>,
@@ -159,8 +159,8 @@ impl Exchange {
         Self { direction: Direction::Take, ..Self::new(view, peer, confirm_after_ms) }
     }
 
-    /// Also takes over the other side's floor, if its clock is above this one. An owner that joined without having to become
-    /// complete gets the floor in this way, like the records.
+    /// Also takes over the other side's floor, if its clock is above this one. An owner that joined without having to
+    /// become complete gets the floor in this way, like the records.
     #[must_use]
     pub fn with_floor(self, clock: u64) -> Self {
         Self { floor_clock: (!is_on(Bug::FloorNotHandedOver)).then_some(clock), ..self }

@@ -27,7 +27,7 @@ use crate::{
 /// A hint may have to be sent to every owner in one round.
 const PAGE_RECORDS_MAX: usize = ROUND_ASKS_MAX / (REPLICAS_MAX as usize + 1);
 
-/// A page with larger hints has fewer of them.
+/// The byte budget per hint. A page with larger hints has fewer of them.
 const PAGE_BYTES_PER_RECORD: u32 = 2 << 10;
 
 /// An audit waits for all running tasks, so a long delivery is split into tasks of this many pages.
@@ -47,15 +47,15 @@ pub struct Handoff {
 pub struct HandoffReport {
     /// Hints that are durable at every required node.
     pub delivered: u64,
-    /// Hints that were refused for a reason in the hint itself; they are kept.
+    /// Hints that were refused because of their content. They are kept.
     pub refused: u64,
-    /// Hints that were sent to a node that accepts none at present; they are kept.
+    /// Hints whose recipient is not accepting any at present. They are kept.
     pub failed: u64,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// No request is in progress.
+    /// No request is in flight.
     Idle,
     /// A page of hints is being read.
     Scanning,
@@ -69,7 +69,7 @@ enum Phase {
 struct Sent {
     key: HintKey,
     digest: u128,
-    /// The number of requests for it.
+    /// The number of requests that were sent for this hint.
     requests: usize,
     recipients: Vec<NodeIndex>,
 }

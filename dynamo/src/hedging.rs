@@ -16,7 +16,7 @@ const TIMEOUT_DIVISOR: u64 = 100;
 /// Writes avoid a node only after it has been silent this long, so that the node itself can notice the stall.
 pub const WRITE_SILENCE_MS: u64 = 50;
 
-/// Reads that earn one hedge: extra requests are at most 5 % in the long run.
+/// The number of reads that earn one hedge, so extra requests are at most 5 % in the long run.
 const READS_PER_HEDGE: u32 = 20;
 
 /// The maximum number of hedges that can be saved up: enough for two full batches when a node stops and its circuit
@@ -26,7 +26,7 @@ const SAVED_MAX: u32 = 512;
 /// The hedges that reads have earned and not spent.
 #[derive(Clone, Copy, Debug)]
 pub struct HedgeBudget {
-    /// In reads, of which [`READS_PER_HEDGE`] make a hedge.
+    /// The balance, in reads. A hedge costs [`READS_PER_HEDGE`].
     saved: u32,
 }
 
@@ -39,7 +39,8 @@ pub struct ResponseTimes {
 }
 
 impl ResponseTimes {
-    /// One step up equals a hundred steps down. All calls that one stall has delayed make one step together.
+    /// Adds a sample. One step up equals a hundred steps down, and all calls delayed by the same stall count as one
+    /// step.
     pub fn observe(&mut self, now: Tick, took_ms: u64) {
         let took_us = took_ms.saturating_mul(1_000);
         if took_us > self.p99_us {
@@ -55,7 +56,7 @@ impl ResponseTimes {
         self.p99_us = next.max(SILENCE_MS_MIN * 1_000 / 2);
     }
 
-    /// After how long without any response the node counts as silent.
+    /// How long the node may go without responding before it counts as silent.
     pub fn silence_ms(self, timeout_ms: u64) -> u64 {
         (2 * (self.p99_us / 1_000)).max(SILENCE_MS_MIN).max(timeout_ms / TIMEOUT_DIVISOR)
     }

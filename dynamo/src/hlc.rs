@@ -13,11 +13,11 @@ pub const AHEAD_MS_MAX: u64 = 500;
 /// The bits of the counter below the milliseconds.
 const COUNTER_BITS: u32 = 16;
 
-/// Expiries from here on mean "never": no calendar of the clients' languages goes beyond the year 9999, and a node of an
-/// earlier version that takes an absolute clock for a time to live adds it to its own clock.
+/// Expiries from this clock on mean "never". The date types of the clients' languages end with the year 9999, and a
+/// node of an earlier release mistakes an absolute clock for a TTL and adds it to its own clock.
 pub const NEVER_FROM: u64 = clock_of(253_402_300_800_000);
 
-/// The first clock of a millisecond since 1970. Times after the year 10889 are cut to the last one.
+/// The first clock value of a millisecond since 1970. Times after the year 10889 saturate.
 pub const fn clock_of(wall_ms: u64) -> u64 {
     let last_ms = u64::MAX >> COUNTER_BITS;
     (if wall_ms > last_ms { last_ms } else { wall_ms }) << COUNTER_BITS
@@ -29,9 +29,9 @@ pub const fn wall_ms_of(clock: u64) -> u64 {
 
 /// The clock of a write at `wall_ms`: that time, or one more than the highest usable clock of `known`.
 ///
-/// A known clock that is more than [`AHEAD_MS_MAX`] ahead of `wall_ms` is ignored. The version that has it keeps its
-/// order among others; only nothing new is derived from it, so one node with a wrong clock can't push the clocks of all
-/// others into the future.
+/// A known clock that is more than [`AHEAD_MS_MAX`] ahead of `wall_ms` is ignored. Its version keeps its place in the
+/// order, but no new clock is derived from it, so one node with a wrong clock can't push the clocks of all others into
+/// the future.
 pub fn next(wall_ms: u64, known: impl IntoIterator<Item = u64>) -> u64 {
     let is_authority = |clock: &u64| wall_ms_of(*clock) <= wall_ms.saturating_add(AHEAD_MS_MAX);
     let highest = known.into_iter().filter(is_authority).max();
@@ -52,7 +52,7 @@ mod tests {
     fn a_clock_is_above_every_authority() {
         let known = [clock_of(1_000), clock_of(1_000) + 3, clock_of(1_200)];
         assert_eq!(next(1_000, known), clock_of(1_200) + 1);
-        // The counter runs over into the milliseconds, so "above" holds even after 65,536 writes in one of them.
+        // The counter overflows into the milliseconds, so clocks still increase after 65,536 writes in one millisecond.
         assert_eq!(wall_ms_of(next(1_000, [clock_of(1_001) - 1])), 1_001);
     }
 
@@ -61,7 +61,7 @@ mod tests {
         let (last, first_refused) = (clock_of(1_001 + AHEAD_MS_MAX) - 1, clock_of(1_001 + AHEAD_MS_MAX));
         assert_eq!(next(1_000, [last]), last + 1);
         assert_eq!(next(1_000, [first_refused]), clock_of(1_000));
-        // It does not prevent others from being used.
+        // An ignored clock does not prevent others from being used.
         assert_eq!(next(1_000, [u64::MAX, clock_of(1_300), first_refused]), clock_of(1_300) + 1);
     }
 

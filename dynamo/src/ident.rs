@@ -23,14 +23,16 @@ pub const BUCKET_BYTES_MAX: usize = 64;
 /// The bucket used when an application names none.
 pub const BUCKET_DEFAULT: &str = "default";
 
-/// Ends the stored bucket name of items. No bucket name has it, so nodes that predate groups refuse such a name.
+/// The suffix of the stored bucket name of group items. It is invalid in bucket names, so nodes that predate groups
+/// refuse such a name.
 const ITEMS_MARK: char = '+';
 
-/// The bits of an item's identifier that come from its group. A ring has fewer partition bits, so no split divides a group.
+/// The bits of an item's identifier that come from its group. A ring has fewer partition bits, so no split divides a
+/// group.
 pub const GROUP_BITS: u8 = 32;
 
-/// MD5(bucket ‖ 0x00 ‖ key): the position on the ring, most significant byte first. For an item of a group, the first 32
-/// bits are those of MD5(bucket ‖ 0x00 ‖ group).
+/// MD5(bucket ‖ 0x00 ‖ key): the position on the ring, most significant byte first. For an item of a group, the first
+/// 32 bits are those of MD5(bucket ‖ 0x00 ‖ group).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(pub [u8; 16]);
 
@@ -103,7 +105,8 @@ impl StoreKey {
         self
     }
 
-    /// A 64-bit number that seeds checksums with this key, so that a record copied to another key does not verify there.
+    /// A 64-bit number that seeds checksums with this key, so that a record copied to another key does not verify
+    /// there.
     pub fn seed(&self) -> u64 {
         let mut seed = [0; 8];
         seed.copy_from_slice(&self.0[16..24]);
@@ -120,7 +123,8 @@ pub struct NodeId(pub u128);
 /// [`OpId::NONE`] retries are not recognised.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId {
-    /// 64 random bits drawn when the client started; never configured, or two clients would swallow each other's writes.
+    /// 64 random bits drawn when the client started; never configured, or two clients would swallow each other's
+    /// writes.
     pub client: u64,
     /// Counts the client's operations.
     pub sequence: u64,
@@ -134,8 +138,8 @@ impl OpId {
         *self == Self::NONE
     }
 
-    /// The id of a write in a strong bucket: the lower 48 bits of `lane`, and the client's estimate of the cluster's clock
-    /// ([`crate::version::applied`]).
+    /// The id of a write in a strong bucket: the lower 48 bits of `lane`, and the client's estimate of the cluster's
+    /// clock ([`crate::version::applied`]).
     pub fn stamped(lane: u64, stamp: u64) -> Self {
         Self { client: lane | LANE_MARK, sequence: stamp.max(STAMP_MIN) }
     }
@@ -163,7 +167,8 @@ const LOCK_MARK: u64 = u64::from_be_bytes(*b"the lock");
 /// The lowest stamp, a clock in 2004. No counter gets that far.
 pub const STAMP_MIN: u64 = 1 << 56;
 
-/// The bits that every lane has, so that a client whose sequences are random or are times is not taken for one that stamps.
+/// The bits that every lane has, so that a client whose sequences are random or are times is not taken for one that
+/// stamps.
 const LANE_MARK: u64 = 0xffff << 48;
 
 /// Whether `name` may name a bucket: 1 to 64 bytes of `[A-Za-z0-9._-]`.
@@ -300,8 +305,8 @@ static BUCKET_BYTES: [bool; 256] = {
     may_stand
 };
 
-/// XXH3-128(bucket ‖ 0x00 ‖ key). Most names are short, and one short run of bytes is hashed in a fraction of the time that
-/// three pieces take.
+/// XXH3-128(bucket ‖ 0x00 ‖ key). Most names are short, and one short run of bytes is hashed in a fraction of the time
+/// that three pieces take.
 fn second_hash(bucket: &[u8], key: &[u8]) -> u128 {
     let mut short = [0; 256];
     if let Some(joined) = short.get_mut(..bucket.len() + 1 + key.len()) {

@@ -40,20 +40,20 @@ pub const BUCKETS_MAX: usize = 10_000;
 /// A slot without an owner: there are fewer active nodes than replicas.
 pub const SLOT_EMPTY: u16 = u16::MAX;
 
-/// The position of a node in [`Layout::members`]: slots and receipts name nodes by it. It means the same node in every
-/// layout that may still be needed.
+/// The position of a node in [`Layout::members`], by which slots and receipts refer to it. It identifies the same node
+/// in every layout that may still be needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIndex(pub u16);
 
-/// What the layout plans for a node.
+/// A member's state in the layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
     /// It owns its share of the partitions.
     Active,
     /// It is being decommissioned: it owns nothing under this layout, and stays listed until its data has moved.
     Leaving,
-    /// It was force-removed: like leaving, but no quorum waits for its copies. An operator decides it when too few
-    /// copies survive to do without.
+    /// It was force-removed: like `Leaving`, but no quorum waits for its copies. An operator does this when too few
+    /// replicas survive to proceed otherwise.
     Lost,
     /// It has left. Its entry remains so that every other node keeps its index; a node that joins later may get this
     /// index.
@@ -61,7 +61,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    /// The state in a word, as the command prints it for people and programs.
+    /// The state's name, as the CLI prints it for people and programs.
     pub fn word(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -95,8 +95,8 @@ pub enum ConflictRule {
     Siblings,
     /// A read returns the concurrent value with the highest clock; the others are hidden, not dropped.
     LastWriterWins,
-    /// The key's owners decide every change by a majority, so there is one value and one order of changes: the bucket is
-    /// strong ([`crate::version::register`]).
+    /// The key's owners decide every change by a majority, so there is one value and one order of changes: the bucket
+    /// is strong ([`crate::version::register`]).
     Strong,
 }
 

@@ -31,8 +31,7 @@ pub struct MissingLayout {
 }
 
 impl LocalPartitions {
-    /// The partitions of the node `me`, from its rows. Rows of partitions that the newest layout does not have are left
-    /// out.
+    /// Builds the state of node `me` from its rows. Rows of partitions that are not in the newest layout are ignored.
     pub fn new(me: Option<NodeIndex>, ring: Arc<Ring>, rows: Vec<PartitionStatus>) -> Self {
         let bits = ring.newest().partition_bits;
         let rows = rows.into_iter().filter(|row| row.view.bits == bits).map(|row| (row.view.prefix, row)).collect();
@@ -65,15 +64,15 @@ impl LocalPartitions {
         self.rows.get(&partition).is_some_and(|row| !row.is_moved)
     }
 
-    /// The view for requests about a partition: the row's, else the one that peers reported, else the oldest that may
-    /// be right, which a replica with a newer view corrects.
+    /// The view to use in requests for a partition: the local row's, else the one that peers reported, else the oldest
+    /// possible one, which a replica with a newer view will correct.
     pub fn view(&self, partition: u32) -> View {
         let known =
             self.rows.get(&partition).map(|row| row.view).or_else(|| self.reported_views.get(&partition).copied());
         known.unwrap_or_else(|| self.layout().view(partition))
     }
 
-    /// Takes a row as the store reports it; `false` if nothing changed that decides about the next step.
+    /// Records a row that the store has reported. Returns `false` if nothing changed that affects the next step.
     pub fn note(&mut self, row: PartitionStatus) -> bool {
         if row.view.bits != self.layout().partition_bits {
             return false;
@@ -83,7 +82,7 @@ impl LocalPartitions {
         before.map(decisive) != Some(decisive(row))
     }
 
-    /// A row of this node has this view; `false` if that was known.
+    /// Records that a local row has this view. Returns `false` if that was already known.
     pub fn note_view(&mut self, view: View) -> bool {
         if view.bits != self.layout().partition_bits {
             return false;
@@ -138,8 +137,8 @@ impl LocalPartitions {
         self.layout().member(node).is_none_or(|member| matches!(member.state, MemberState::Lost | MemberState::Gone))
     }
 
-    /// Whether this node may have been force-removed: a layout that calls it gone, or does not list it, does not say how
-    /// it went. Audits do not wait for it, so it hands nothing over, or deleted data would return.
+    /// Whether this node may have been force-removed: a layout that calls it gone, or does not list it, does not say
+    /// how it went. Audits do not wait for it, so it hands nothing over, or deleted data would return.
     pub fn is_force_removed(&self) -> bool {
         self.me.is_none_or(|me| self.is_removed(me)) && !is_on(Bug::ForceRemovedHandsOver)
     }

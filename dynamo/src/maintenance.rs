@@ -77,16 +77,16 @@ pub struct MaintenanceConfig {
     pub exchange_every_ms: u64,
     /// How long a write may take to reach all owners without counting as a difference.
     pub confirm_after_ms: u64,
-    /// The same while a partition moves. It delays the move, and a write that is still in flight is at worst merged
-    /// twice.
+    /// Like `confirm_after_ms`, while a partition moves. This wait delays the move, and a write that is still in flight
+    /// is at worst merged twice.
     pub confirm_move_after_ms: u64,
     pub hints_every_ms: u64,
-    /// How long after a peer came back all partitions shared with it are synced, whether or not hints were kept for it
-    /// or refused: hinted handoff goes first.
+    /// The delay between a peer's return and the sync of all partitions shared with it, which lets hinted handoff go
+    /// first. The sync runs whether or not hints for the peer were stored or refused.
     pub return_after_ms: u64,
     /// The timeout of a round: missing answers then count as lost.
     pub round_timeout_ms: u64,
-    /// The first and the longest wait before something that failed is tried again.
+    /// The initial and the maximum backoff before a failed task is retried.
     pub retry_min_ms: u64,
     pub retry_max_ms: u64,
     pub exchanges_max: usize,
@@ -399,8 +399,8 @@ impl MaintenanceScheduler {
         self.go_on(now, effects);
     }
 
-    /// Requests syncs with each peer that begin after its time, and returns the peers with which all have finished. To be
-    /// called repeatedly, and followed by [`Input::Deadline`].
+    /// Requests syncs with each peer that begin after its time, and returns the peers with which all have finished. To
+    /// be called repeatedly, and followed by [`Input::Deadline`].
     pub fn catch_up(&mut self, now: Tick, mut behind: Vec<(NodeIndex, Tick)>) -> Vec<(NodeIndex, Tick)> {
         behind.retain(|&(node, since)| {
             let requested = self.sync_peers.catch_up(now, node, since);

@@ -45,7 +45,7 @@ pub fn term(store_key: &StoreKey, digest: u128) -> u64 {
     xxh3_64(&bytes)
 }
 
-/// The change of a tree by one write. Small and without the key, because every write appends one to a log.
+/// The effect of one write on a tree. It is small and omits the key, because every write appends one to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The first 64 bits of the key's identifier.
@@ -79,12 +79,12 @@ impl Change {
     }
 }
 
-/// What the owner of a tree must do with a range after a change.
+/// An action that the tree's owner must take for a range after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TreeEvent {
     /// The node of this range has started to differ from its stored copy: store it.
     NodeChanged(TreePath),
-    /// The range has too many keys for one without a node: list it and call [`MerkleTree::recount`].
+    /// The range has outgrown a leaf: list its keys and call [`MerkleTree::recount`].
     TooManyKeys(TreePath),
     /// The sum of the range is unknown: list it and call [`MerkleTree::recount`].
     SumUnknown(TreePath),

@@ -24,18 +24,18 @@ pub struct TreeRequest {
 /// A range of keys: those whose identifiers begin with the same bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TreePath {
-    /// The common first bits, from the highest on; all others are zero.
+    /// The common prefix, in the most significant bits. All other bits are zero.
     pub prefix: u64,
-    /// How many bits are common; at least the partition's.
+    /// The length of the prefix in bits; at least that of the partition's prefix.
     pub bits: u8,
 }
 
-/// What a query to a Merkle tree asks of a range.
+/// The kind of query about a range of a Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TreeQuery {
     /// The number of keys and the sum of their hashes.
     Sum,
-    /// The same for each of its 256 parts, which have 8 bits more.
+    /// The count and sum of each of its 256 child ranges, whose prefixes are 8 bits longer.
     Children,
     /// The keys with the digests of their records, at most this many.
     Keys(u32),
@@ -57,10 +57,10 @@ pub enum TreeAnswer {
     Keys {
         /// Store keys with the digests of their records, in order.
         keys: Vec<(StoreKey, u128)>,
-        /// There are more than were asked for; ask for smaller ranges.
+        /// The range has more keys than were requested; query smaller ranges.
         more: bool,
     },
-    /// The sender's view is old; this is the replica's.
+    /// The sender's view is stale. Contains the replica's view.
     Stale(View),
     Failed(Failure),
 }
@@ -78,8 +78,8 @@ pub struct PartitionStatus {
     /// The progress of the first copy: the first 64 bits of the identifiers below which everything has been copied; all
     /// bits set when it has ended. Informative only: nothing relies on it.
     pub copied: u64,
-    /// The clock of its [`Floor`](crate::version::register::Floor). Ballots need not move: those of a later view are above all
-    /// earlier ones.
+    /// The clock of its [`Floor`](crate::version::register::Floor). The floor's ballot need not be transferred, because
+    /// the ballots of a later view exceed all earlier ones.
     pub floor_clock: u64,
 }
 
@@ -122,8 +122,8 @@ pub enum MoveQuery {
     /// configurations) independently. Answered by `Status` after the commit. A replica that lacks the layouts of that
     /// view fetches them first.
     Adopt,
-    /// Return records in the order of their store keys, for a first copy or a stream. No quorum relies on it, so any view is
-    /// accepted. Answered by `Range`.
+    /// Return records in the order of their store keys, for a first copy or a stream. No quorum relies on it, so any
+    /// view is accepted. Answered by `Range`.
     Range {
         /// Return only records after this key.
         after: Option<StoreKey>,

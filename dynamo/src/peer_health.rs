@@ -29,20 +29,20 @@ const DOUBLINGS_MAX: u32 = 10;
 pub struct Settings {
     /// Overdue calls in a row that open the breaker.
     pub overdue_in_a_row: u32,
-    /// The fewest calls in a window from which a proportion can be computed.
+    /// The minimum number of calls in a window for the proportion of overdue ones to count.
     pub calls_min: u32,
-    /// How long a slow peer is left alone before its trial on the same connection. `None` if the connection is closed
-    /// instead: then the next connection is the trial.
+    /// The backoff before a trial call to a slow peer on the same connection. `None` if the connection is closed
+    /// instead, in which case the next connection is the trial.
     pub rest: Option<Pauses>,
-    /// Between attempts to connect while they are refused.
+    /// The backoff between connection attempts while they are refused.
     pub refused: Pauses,
-    /// Between attempts to connect while the peer does not answer at all.
+    /// The backoff between connection attempts while the peer does not respond at all.
     pub silent: Pauses,
-    /// Whether a connection is enough to make the next pause short again. Otherwise only an answered call is.
+    /// Whether a successful connection resets the backoff. Otherwise only a response to a call does.
     pub is_connection_enough: bool,
 }
 
-/// Pauses that double.
+/// An exponential backoff.
 #[derive(Clone, Copy, Debug)]
 pub struct Pauses {
     pub first_ms: u64,
@@ -55,16 +55,15 @@ impl Settings {
         // One may be a hiccup, three are a pattern.
         overdue_in_a_row: 3,
         calls_min: 10,
-        // At first as long as a long flush of a disk. The trial costs one client a hedged request at most, so it need
-        // not be rare.
+        // Initially as long as a slow disk flush. A trial costs one client at most a hedged request, so trials can be
+        // frequent.
         rest: Some(Pauses { first_ms: 500, longest_ms: 4_000 }),
-        // Longer than a process takes to restart its listener, short against a client's budget. An attempt costs one
-        // packet, and the peer may be back any moment.
+        // Longer than a process takes to restart its listener, but short compared with a client's timeout. An attempt
+        // costs one packet, and the peer may be back at any moment.
         refused: Pauses { first_ms: 200, longest_ms: 800 },
         // Each attempt occupies a connection until it times out.
         silent: Pauses { first_ms: 200, longest_ms: 5_000 },
-        // The nodes have introduced themselves to each other, and a slow one is left alone without closing the
-        // connection.
+        // A connection includes a completed handshake, and backing off from a slow node does not close the connection.
         is_connection_enough: true,
     };
 
@@ -74,18 +73,18 @@ impl Settings {
         overdue_in_a_row: 5,
         calls_min: 20,
         rest: None,
-        // The node may be restarting, and clients are many: the first attempt comes soon, later ones are rare.
+        // The node may be restarting, and there are many clients, so retry soon at first, and rarely later.
         refused: Pauses { first_ms: 50, longest_ms: 5_000 },
-        // Such a node costs every operation that is sent to it an attempt's whole timeout.
+        // Every operation that is sent to a silent node loses a whole attempt timeout.
         silent: Pauses { first_ms: 1_000, longest_ms: 30_000 },
-        // A node that accepts connections and answers no call would otherwise be tried at the shortest interval for
-        // ever.
+        // A node that accepts connections but answers no calls would otherwise be retried at the shortest interval
+        // forever.
         is_connection_enough: false,
     };
 }
 
 impl Pauses {
-    /// The pause that follows `earlier` others.
+    /// The pause after `earlier` previous pauses.
     fn after(self, earlier: u32) -> u64 {
         (self.first_ms << earlier.min(DOUBLINGS_MAX)).min(self.longest_ms)
     }

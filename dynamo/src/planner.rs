@@ -59,31 +59,32 @@ pub const SLOTS_PER_NODE_MIN: u64 = 78;
 /// once while each reads its store, which takes about ten seconds at this size and 100 MB/s.
 pub const AUTO_SPLIT_BYTES_MAX: u64 = 1 << 30;
 
-/// The wanted state of the cluster.
+/// The desired state of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
-    /// Which cluster; the old layout's, if there is one.
+    /// The cluster ID, which must match the old layout's, if there is one.
     pub cluster: u128,
-    /// The nodes. One that is in the old layout and not here is [leaving](crate::layout::MemberState::Leaving) in the next.
+    /// The nodes. One that is in the old layout and not here is [leaving](crate::layout::MemberState::Leaving) in the
+    /// next.
     pub members: Vec<Member>,
-    /// By the node that is replaced: the joining node that gets exactly its partitions, as far as weight and zone
+    /// Maps each replaced node to the joining node that inherits exactly its partitions, as far as weight and zone
     /// allow.
     pub replacements: BTreeMap<NodeId, NodeId>,
     /// N: replicas of each partition.
     pub replicas: u8,
-    /// The number of partitions is to be 2^`partition_bits`, not fewer than there are; `None` leaves it to the number
-    /// of nodes.
+    /// Sets the number of partitions to 2^`partition_bits`, which must not be fewer than now. With `None`, it depends
+    /// on the number of nodes.
     pub partition_bits: Option<u8>,
     /// Properties by bucket name.
     pub buckets: BTreeMap<String, BucketProperties>,
-    /// Which partitions are confirmed to be stable under the old layout. Never guessed: no node reads any more from
-    /// owners of a configuration that a layout calls retired.
+    /// The partitions that are confirmed to be stable under the old layout. This must never be a guess: once a layout
+    /// marks a configuration as retired, no node reads from its owners.
     pub progress: RebalanceProgress,
 }
 
 impl Desired {
-    /// These nodes in cluster 1, with three replicas and nothing that moves. For tests, which change what they are
-    /// about.
+    /// These nodes in cluster 1, with three replicas and no moving partitions. Tests override the fields that they
+    /// need.
     pub fn of(members: Vec<Member>) -> Self {
         Self {
             cluster: 1,

@@ -33,7 +33,7 @@ pub const PAUSE_MS_MAX: u64 = 2_000;
 /// different ballots. Two proposals under one ballot could both be decided.
 const ROUND_RANDOM_BITS: u32 = 32;
 
-/// What the driver has to do.
+/// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Ask an acceptor for a promise.
@@ -74,7 +74,7 @@ pub struct Proposer {
     overruled: u32,
     /// Whether an acceptor was ever asked to accept the proposed layout: then it may be decided without this proposer.
     has_offered: bool,
-    /// The acceptors that ever replied, a bit each.
+    /// A bit set of the acceptors that have replied at least once.
     answered: u8,
     /// The last reason an acceptor gave for not voting.
     last_error: Option<AcceptorError>,

@@ -31,12 +31,12 @@ impl Random {
         self.below(end as u64) as usize
     }
 
-    /// A number from 0 to 1, without 1.
+    /// A number from 0 (inclusive) to 1 (exclusive).
     pub fn unit(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// One of several, of which there must be at least one.
+    /// A random element of a slice, which must not be empty.
     pub fn choose<'a, T>(&mut self, several: &'a [T]) -> &'a T {
         &several[self.index(several.len())]
     }

@@ -112,7 +112,8 @@ impl<O: Copy + PartialEq> RangeRead<O> {
         self.count(State::Answered) >= self.needed()
     }
 
-    /// Whether the read succeeds if all outstanding requests do. It may accept less than a quorum, so ask the spares first.
+    /// Whether the read succeeds if all outstanding requests do. It may accept less than a quorum, so ask the spares
+    /// first.
     pub fn can_complete(&self) -> bool {
         // A majority of two is both, so one complete owner has every write that a majority has acknowledged.
         let is_other_receiving = self.replicas == 2 && self.count(State::Failed(Cause::Receiving)) == 1;

@@ -36,12 +36,12 @@ use crate::{
 /// A node's next step for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RebalanceStep {
-    /// Nothing: one configuration is active, and the node belongs to it; or it has nothing to do with the partition, or
-    /// was force-removed.
+    /// Nothing to do: the node belongs to the only active configuration, has no part in the partition, or was
+    /// force-removed.
     Nothing,
     /// A layout must be fetched to know the next step.
     FetchLayout { epoch: u64 },
-    /// Its row says that it has handed the partition over, and it is an owner again: the row must be made anew.
+    /// The node has handed the partition over, but is an owner again, so its row must be recreated.
     RecreateRow,
     /// Copy the partition from an owner.
     Copy(ActiveConfigurations),
@@ -49,23 +49,23 @@ pub enum RebalanceStep {
     Fill(ActiveConfigurations),
     /// Retire the older configurations, if all new owners are ready.
     Retire(ActiveConfigurations),
-    /// Hand over what only it may have, and delete the partition.
+    /// Hand over the data that only this node may have, and delete the partition.
     HandOver(ActiveConfigurations),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveActivity {
-    /// Copying, from this node.
+    /// Copying from the given node.
     Copying(Option<NodeIndex>),
-    /// Having all owners store the view with the newest configuration.
+    /// Setting the view fence: all owners store the view with the newest configuration.
     ViewFencing,
-    /// Merging what this peer has.
+    /// Merging this peer's records.
     Merging(NodeIndex),
     /// Asking the new owners whether they are FULL.
     Asking,
     /// Notifying all owners that the older configurations are retired.
     Retiring,
-    /// Handing over to this peer what only this node may have.
+    /// Sending this peer the data that only this node may have.
     HandingOver(NodeIndex),
     Deleting,
 }
@@ -77,15 +77,15 @@ pub enum MoveError {
     NoSource,
     /// This node's store is full.
     StoreFull,
-    /// The stores of these owners are full, which are to take what only this node may have.
+    /// These owners must receive the data that only this node may have, but their stores are full.
     PeerStoresFull(Vec<NodeIndex>),
     /// This node's row has changed since the step began: the next attempt starts from the new row.
     Changed,
     /// This node's store did not execute a write of the step.
     Refused,
-    /// Too few owners of a configuration could be asked, or be read from in full.
+    /// Too few owners of a configuration could be reached, or read completely.
     NoMajority { epoch: u64, missing: Vec<NodeIndex> },
-    /// These owners have records that they can't verify, and the step needs what was written there.
+    /// These owners have corrupt records whose data the step needs.
     Unreadable(Vec<NodeIndex>),
     /// These owners are not FULL yet, or did not answer.
     NotFull(Vec<NodeIndex>),

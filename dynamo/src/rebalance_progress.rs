@@ -15,15 +15,15 @@ use crate::{
     peer::PartitionStatus,
 };
 
-/// The maximum number of runs in a report, which exceeds a node's partitions in any balanced ring. A report leaves out
-/// what does not fit.
+/// The maximum number of runs in a report, which exceeds a node's partitions in any balanced ring. Further runs are
+/// omitted.
 pub const RUNS_MAX: usize = 4_096;
 
 /// A range of consecutive partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub first: u32,
-    /// How many there are, at least 1.
+    /// The number of partitions, at least 1.
     pub count: u32,
 }
 
@@ -32,11 +32,12 @@ pub struct Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RebalanceReport {
     pub epoch: u64,
-    /// It covers the partitions below this one.
+    /// The report covers the partitions below this number.
     pub below: u32,
-    /// Partitions it owns of which it does not know that all but the newest configuration are retired, in order.
+    /// The node's own partitions that it can't confirm as stable, in order.
     pub unsettled: Vec<Run>,
-    /// Partitions that it does not own and still has records of; the hints of a node that owns nothing count as one.
+    /// The number of partitions that the node holds records of but does not own. If it owns nothing, its hints count as
+    /// one.
     pub leftovers: u32,
 }
 
@@ -86,7 +87,7 @@ impl RebalanceReport {
     }
 }
 
-/// What is confirmed about the rebalance to a layout.
+/// The confirmed progress of the rebalance to a layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RebalanceProgress {
     /// Nothing beyond what the layout says.

@@ -64,9 +64,9 @@ struct Other {
 #[derive(Debug)]
 enum Phase {
     Idle,
-    /// The records of the other owners are being read.
+    /// Reading the other owners' records.
     Reading,
-    /// They are asked for promises.
+    /// Asking the other owners for Paxos promises.
     Preparing,
     Writing,
 }
@@ -165,9 +165,9 @@ impl Rebuild {
 }
 
 /// How many of a partition's other owners must answer successfully. A write may have been acknowledged by a majority of
-/// all owners, including this one and those that were force-removed since. N − W + 1 others meet what is left of it, N
-/// being all owners and W a majority of them. What only force-removed owners and this one had can't be found: then all
-/// remaining owners are enough.
+/// all owners, including this one and those that were force-removed since. Any N − W + 1 others overlap the rest of
+/// that majority, where N counts all owners and W is a majority of them. A write that only force-removed owners and
+/// this one had can't be recovered, so all remaining owners are always enough.
 fn need(owners: usize, lost: usize) -> usize {
     if is_on(Bug::RebuildFromOne) {
         return 1;
@@ -193,8 +193,8 @@ fn holding(answer: &RoundAnswer) -> Option<Option<&Bytes>> {
     }
 }
 
-/// A request for a promise above those in these records; `None` unless one is a register. A proposal follows a majority's
-/// promises, so its ballot is among them.
+/// A request for a promise above those in these records; `None` unless one is a register. A proposal follows a
+/// majority's promises, so its ballot is among them.
 fn prepare_above(store_key: &StoreKey, held: &[Option<&Bytes>]) -> Option<Bytes> {
     let promise = |bytes: &&Bytes| {
         let record::Record { bucket, key, object, .. } = record::decode(store_key, bytes).ok()?;

@@ -31,7 +31,7 @@ pub struct RegionRole {
     pub ballot_base: u64,
     /// The highest clock of the strong keys that earlier primaries have reaped.
     pub floor_clock: u64,
-    /// How often a primary was removed by force.
+    /// The number of times that a primary was force-removed.
     pub takeovers: u64,
 }
 
@@ -48,12 +48,14 @@ impl RegionRole {
         takeovers: 0,
     };
 
-    /// The fencing token of a lock that was granted at this clock. It exceeds those of a removed primary that still runs.
+    /// The fencing token of a lock that was granted at this clock. It exceeds those of a removed primary that still
+    /// runs.
     pub(crate) fn lock_token(&self, clock: u64) -> u64 {
         clock.saturating_add(self.takeovers.saturating_mul(TOKENS_PER_TAKEOVER))
     }
 
-    /// For how many more epochs this ring, as the primary, can hand over; `None` while over half of them are left.
+    /// The number of epochs left during which this ring, as the primary, can still hand over that role. `None` while
+    /// over half of them remain.
     pub fn promotion_epochs_left(&self, epoch: u64) -> Option<u64> {
         let left = (Ballot::BASE_MAX / 2).saturating_sub(self.ballot_base + epoch);
         (self.is_linked && left < Ballot::BASE_MAX / 4).then_some(left)

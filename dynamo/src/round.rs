@@ -36,8 +36,8 @@ pub enum RoundRequest {
     Move { to: NodeIndex, question: MoveRequest },
     /// The state of a partition at this node's own replica: [`RoundAnswer::Move`].
     LocalPartitionStatus { bits: u8, prefix: u32 },
-    /// Fetch a layout that this node lacks. Answered at once by [`RoundAnswer::NotSent`]; the layout arrives later as the
-    /// scheduler's `Input::Ring`. If this node already has the layout, its rows are adapted to it again.
+    /// Fetch a layout that this node lacks. Answered at once by [`RoundAnswer::NotSent`]; the layout arrives later as
+    /// the scheduler's `Input::Ring`. If this node already has the layout, its rows are adapted to it again.
     FetchLayout { epoch: u64 },
     /// A query to this node's Merkle tree: [`RoundAnswer::Tree`].
     LocalTree { question: TreeRequest },
@@ -69,9 +69,9 @@ pub enum RoundAnswer {
     Written(ReplicaReply),
     Targets(Vec<HintTarget>),
     Hints(HintPage),
-    /// It was not sent, so nothing was done.
+    /// The request was not sent, so it had no effect.
     NotSent,
-    /// It was sent and no answer will come, so it is unknown whether it was executed.
+    /// The request was sent but no answer will come, so it may or may not have been executed.
     Unanswered,
 }
 

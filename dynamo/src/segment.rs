@@ -48,13 +48,13 @@ impl Segment {
         self.prefixes().contains(&id.prefix(GROUP_BITS).into())
     }
 
-    /// The same for the names that a key is stored under.
+    /// Like [`Self::contains`], for a key's stored bucket name and key.
     #[doc(hidden)]
     pub fn contains_key(self, bucket: &[u8], key: &[u8]) -> bool {
         self.is_whole() || self.contains(&Id::of(bucket, key))
     }
 
-    /// The partitions that overlap it, of 2^`bits`.
+    /// The partitions that overlap the segment, in a ring of 2^`bits` partitions.
     #[doc(hidden)]
     pub fn partitions(self, bits: u8) -> Range<u32> {
         let (Range { start, end }, width) = (self.prefixes(), 1 << (GROUP_BITS - bits));

@@ -73,12 +73,12 @@ impl Settings {
         }
     }
 
-    /// The entries whose names have a prefix, without it.
+    /// The entries whose names begin with `prefix`, with the prefix removed.
     pub fn under(&self, prefix: &str) -> impl Iterator<Item = (&str, &[u8])> {
         self.entries.iter().filter_map(move |(name, entry)| Some((name.strip_prefix(prefix)?, &*entry.value)))
     }
 
-    /// Writes an entry. It replaces the one that is here, even if the clock of that one's writer was ahead.
+    /// Writes an entry. It supersedes the current one, even if that was written with a clock that was ahead.
     pub fn set(&mut self, name: &str, value: &[u8], wall_ms: u64, node: NodeId) {
         let above = self.entries.get(name).map_or(0, |entry| entry.timestamp.clock.saturating_add(1));
         let timestamp = Timestamp { clock: hlc::clock_of(wall_ms).max(above), node };

@@ -31,38 +31,38 @@ use crate::{
 /// with as many changes of other kinds. When two maps together have more, the oldest are dropped.
 pub const STAGED_CHANGES_MAX: usize = 4096;
 
-/// A change of the ring that an operator wants.
+/// A ring change that an operator has requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node becomes a member, or one that is leaving stays after all. In the entry of a node that replaces another,
-    /// an empty zone and weight 0 stand for the other's.
+    /// A node joins, or a leaving node is reinstated. For a node that replaces another, an empty zone and weight 0 mean
+    /// that it inherits those of the replaced node.
     Join(Member),
     /// The node is decommissioned: it hands over its partitions, and then leaves.
     Leave(NodeId),
-    /// `new`, which joins, takes the partitions of `old`, which leaves: no others move.
+    /// The joining node `new` takes over the partitions of the leaving node `old`. No other partitions move.
     Replace {
         old: NodeId,
         /// The node that joins; its [`Change::Join`] is staged too.
         new: NodeId,
     },
-    /// The node is force-removed: no quorum waits for its copies any more. The variant has its released name, as in the
-    /// schema: Rust knows no alias for a variant.
+    /// The node is force-removed: no quorum waits for its copies any more. The variant keeps its released name, as in
+    /// the schema, because Rust has no aliases for variants.
     Lost(NodeId),
-    /// The node gets another share of the data relative to the others.
+    /// Changes the node's weight, which is its share of the data relative to the others.
     Reweight {
         node: NodeId,
         /// Its weight, at least 1.
         weight: u32,
     },
-    /// The node is in another zone.
+    /// Changes the node's zone.
     Zone { node: NodeId, zone: String },
-    /// The node has other addresses.
+    /// Changes the node's addresses.
     Addresses {
         node: NodeId,
         /// `host:port`, most preferred first.
         addresses: Vec<String>,
     },
-    /// What operations on a bucket do when a request does not say otherwise.
+    /// Sets a bucket's properties, which apply unless a request overrides them.
     Bucket { name: String, properties: BucketProperties },
     /// N: the number of replicas of each partition.
     Replicas(u8),
@@ -86,7 +86,7 @@ pub enum Subject {
 pub struct Timestamp {
     /// A hybrid logical clock ([`crate::hlc`]).
     pub clock: u64,
-    /// The node that took the change; breaks ties.
+    /// The node that accepted the change; breaks ties.
     pub node: NodeId,
 }
 
@@ -260,7 +260,8 @@ impl StagedChanges {
         }
     }
 
-    /// Keeps the latest [`STAGED_CHANGES_MAX`]. A join only pushes older entries out, so the order of joins does not matter.
+    /// Keeps the latest [`STAGED_CHANGES_MAX`]. A join only pushes older entries out, so the order of joins does not
+    /// matter.
     fn drop_oldest(&mut self) {
         if self.entries.len() <= STAGED_CHANGES_MAX {
             return;

@@ -53,15 +53,15 @@ const FORMAT: u8 = 1;
 const TAG_BYTES: usize = 16;
 const STORE_KEY_BYTES: usize = 32;
 
-/// The secret with which tokens are authenticated. All nodes of a cluster have the same, so that any coordinator
-/// accepts the tokens of another.
+/// The secret that authenticates tokens. All nodes of a cluster share it, so that any coordinator accepts the tokens of
+/// another.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenKey(pub [u8; 32]);
 
 /// Why a token is refused. A new `get` of the key returns a valid one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenError {
-    /// The tag does not match: the token is of another key or cluster, damaged, or forged.
+    /// The tag does not match: the token belongs to another key or cluster, or is corrupt or forged.
     NotOurs,
     /// The tag matches but the format is unknown: the token comes from a node of another version.
     UnknownFormat,
@@ -88,8 +88,9 @@ impl Action {
     }
 }
 
-/// The context of the reaper's deletes in strong buckets. Such a delete only strips a value that has expired at `clock`,
-/// and conflicts with any other. With clock 0, it also outbids the promises of all owners, so that the key can be reaped.
+/// The context of the reaper's deletes in strong buckets. Such a delete only strips a value that has expired at
+/// `clock`, and conflicts with any other. With clock 0, it also outbids the promises of all owners, so that the key can
+/// be reaped.
 pub fn expired_at(clock: u64) -> Basis {
     Basis::Context([&EXPIRED[..], &clock.to_be_bytes()].concat().into())
 }
@@ -110,8 +111,9 @@ pub enum Undelete {
     Current,
 }
 
-/// The context of a put that brings back a value first written at `clock`, outside strong buckets. It conflicts if a read
-/// finds a value. Its version is dated just after the delete, so it loses to any later put that the read has missed.
+/// The context of a put that brings back a value first written at `clock`, outside strong buckets. It conflicts if a
+/// read finds a value. Its version is dated just after the delete, so it loses to any later put that the read has
+/// missed.
 pub fn undelete(step: Undelete, clock: u64) -> Bytes {
     [&UNDELETE[..], &[step as u8], &clock.to_be_bytes()].concat().into()
 }

@@ -29,7 +29,7 @@ pub enum Feature {
     Users,
     /// Stamped writes and increments in strong buckets: registers get lanes, which older nodes can't read.
     Stamps,
-    /// Users who must show a token: older nodes can't read a table that has one.
+    /// Users who must present a token: older nodes can't read a table that has one.
     TokenOnlyUsers,
     /// Restores and the backup history: older nodes would serve clients from partial data.
     Restores,
@@ -54,9 +54,9 @@ pub enum Feature {
 /// What a node reports about itself: `cluster <= prepared <= supported`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeVersions {
-    /// The newest version that its program supports.
+    /// The newest version that its binary supports.
     pub supported: ClusterVersion,
-    /// The version that a program must support to open its data directory. It never falls.
+    /// The version that a binary must support to open its data directory. It never decreases.
     pub prepared: ClusterVersion,
     /// The cluster version, as far as the node knows.
     pub cluster: ClusterVersion,
@@ -78,12 +78,12 @@ pub enum FinalizeStep {
     Raise,
 }
 
-/// Why a cluster can't have a version, with the members that are the reason.
+/// Why the cluster can't be raised to a version, with the members that block it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle<Member> {
-    /// Their programs don't support it.
+    /// Their binaries don't support the version.
     TooOld(Vec<Member>),
-    /// What they support is unknown.
+    /// Their supported version is unknown.
     Absent(Vec<Member>),
     /// They support it, but their directories are not prepared: the upgrade is not finalized.
     Unprepared(Vec<Member>),
@@ -144,8 +144,8 @@ impl NodeVersions {
         self.cluster == other.cluster || is_linked && self.cluster <= other.prepared && other.cluster <= self.prepared
     }
 
-    /// The writes that raise the node's cluster version, in their order. A crash between them must not leave a node that
-    /// uses a version in a directory that an older program opens.
+    /// The writes that raise the node's cluster version, in their order. A crash between them must not leave a node
+    /// that uses a version in a directory that an older program opens.
     pub fn steps_to(self, version: ClusterVersion) -> &'static [RaiseStep] {
         match version > self.prepared {
             true if bug::is_on(Bug::EnableBeforeFormat) => &[RaiseStep::StoreSettings, RaiseStep::PrepareDirectory],
@@ -155,7 +155,7 @@ impl NodeVersions {
     }
 }
 
-/// The version that all members are prepared for; `None` stands for a member that has not reported its versions.
+/// The version that all members are prepared for. An item is `None` if that member has not reported its versions.
 pub fn agreed(members: impl IntoIterator<Item = Option<NodeVersions>>) -> ClusterVersion {
     let counted = members.into_iter().filter(|member| member.is_some() || !bug::is_on(Bug::FinalizeSkipsAbsentNode));
     let prepared = counted.map(|member| member.map_or(ClusterVersion::FIRST, |versions| versions.prepared));

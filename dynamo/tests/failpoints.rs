@@ -61,8 +61,8 @@ fn breaks_agreement(bugs: &[Bug]) {
     }
 }
 
-/// A node counts 1 and 10, and loses the record by damage or by handing the partition over. It receives an old copy
-/// first, and counts 100. Returns the total once the newest copy has arrived.
+/// A node increments a counter by 1 and by 10, and then loses the record through corruption or a partition handover. It
+/// receives a stale copy first, and increments by 100. Returns the total once the newest copy has arrived.
 fn total_after_a_loss(bug: Option<Bug>, is_damaged: bool) -> Value {
     switch(bug);
     let (address, mut node) = node::key_and_node();
@@ -90,7 +90,8 @@ fn total_after_a_loss(bug: Option<Bug>, is_damaged: bool) -> Value {
     Joined::of(&node.object(&address), 0).state.value(Kind::Counter)
 }
 
-/// A node loses a record whose copy is still in transit, and writes the key again. Returns the siblings once it arrives.
+/// A node loses a record whose copy is still in transit, and writes the key again. Returns the siblings once it
+/// arrives.
 fn siblings_after_a_rebuild(bug: Option<Bug>) -> usize {
     switch(bug);
     let (address, mut node) = node::key_and_node();
@@ -106,7 +107,8 @@ fn siblings_after_a_rebuild(bug: Option<Bug>) -> usize {
     node.object(&address).versions.len()
 }
 
-/// An owner receives its own version with a newer sibling, which may replace another. Only a conflict is logged at any age.
+/// An owner receives its own version with a newer sibling, which may replace another. Only a conflict is logged at any
+/// age.
 fn is_hinted_sibling_a_conflict(bug: Option<Bug>, replaces: bool) -> bool {
     switch(bug);
     let (address, mut owner, mut fallback) = node::key_and_two_nodes();

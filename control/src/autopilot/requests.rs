@@ -57,7 +57,7 @@ pub async fn apply(host: &impl Host, action: AutopilotAction) -> Result<Autopilo
     Ok(AutopilotReport { selected, unknown, locked_out, unconfirmed, ..status(host).await? })
 }
 
-/// The policy as this node knows it, and what the leader is doing.
+/// Reports this node's copy of the policy, and what the leader is doing.
 pub async fn status(host: &impl Host) -> Result<AutopilotReport, Failure> {
     let (settings, ring) = (settings(host).await?, host.ring());
     let (policy, leader) = (Policy::of(&settings), current_leader(host, &settings));
@@ -87,7 +87,7 @@ fn marks<'l>(mark: Mark, layout: &Layout, members: impl Iterator<Item = &'l Memb
     members.filter_map(|member| mark.entry(layout, member.id, is_set)).collect()
 }
 
-/// The active and leaving members with these names, or all the others.
+/// Selects the active and leaving members with these names or, with `all_except`, all the others.
 fn select<'l>(layout: &'l Layout, names: &[String], all_except: bool) -> impl Iterator<Item = &'l Member> {
     let present = layout.members.iter().filter(|member| is_present(member.state));
     present.filter(move |member| names.iter().any(|name| is_named(layout, member, name)) != all_except)
@@ -106,7 +106,7 @@ fn is_rejected(layout: &Layout, survey: &MemberReports, name: &str) -> bool {
     named.peek().is_some() && named.all(|member| survey.departures.of(member.id) == Some(Departure::Rejected))
 }
 
-/// `n1` also stands for its successor `n1.2`, unless `n1` itself is active at another address.
+/// The name `n1` also matches its successor `n1.2`, unless `n1` itself is active at another address.
 fn is_named(layout: &Layout, member: &Member, name: &str) -> bool {
     let is_namesake = |other: &Member| {
         other.name == name && other.state == MemberState::Active && other.addresses != member.addresses

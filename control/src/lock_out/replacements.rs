@@ -23,7 +23,7 @@ use crate::{ClusterState, Host, survey::collect_reports_from};
 /// The pause between surveys grows by one poll interval per this many members, which bounds the rate of calls.
 const MEMBERS_PER_POLL: usize = 8;
 
-/// The pause is this many times as long once the data has moved, and only an absent node is left to wait for.
+/// Multiplies the pause once the data has moved and only an absent node is still awaited.
 const WAITING_FACTOR: u32 = 8;
 
 /// Never returns.
@@ -49,7 +49,7 @@ pub(crate) async fn check_replacements(host: &impl Host) {
     }
 }
 
-/// Makes one survey, and updates the nodes that have `responded`. Returns whether all partitions are stable.
+/// Surveys the members once, and updates `responded`. Returns whether all partitions are stable.
 async fn check(host: &impl Host, layout: &Layout, responded: &mut BTreeSet<NodeId>) -> Result<bool, Failure> {
     // A node that has stopped since the previous survey was up until the last moments of the move.
     let previous = mem::take(responded);

@@ -18,7 +18,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Publishes the state of these caches, which are all of the node's.
+    /// Publishes the tombstone backlog. `caches` must list all of the node's cache buckets.
     pub(super) fn update(&mut self, host: &impl Host, caches: &[Cache]) {
         let bytes = caches.iter().map(|cache| cache.size.tombstone_bytes).sum();
         let (room, can_reap) = (host.tombstone_budget(bytes), host.reaping().can_reap());
@@ -37,7 +37,7 @@ impl Backlog {
     fn time_left(&mut self, now: Duration, bytes: u64, room: u64) -> Option<Duration> {
         let periods = match self.periods {
             Some([_, current]) if now >= current.0 + RATE_PERIOD => [current, (now, bytes)],
-            // The rate is measured from the last audit that removed some.
+            // The rate is measured from the last audit that purged tombstones.
             Some(periods @ [(_, first), (_, second)]) if bytes > first && bytes >= second => periods,
             Some(_) | None => [(now, bytes); 2],
         };

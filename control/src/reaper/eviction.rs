@@ -33,15 +33,15 @@ const OVERFLOW_WAIT: Duration = Duration::from_secs(3);
 /// A node that is warming up leaves an overflowing cache to the other owners for this long.
 const WARM_OVERFLOW_WAIT: Duration = Duration::from_secs(2);
 
-/// While the store is nearly full, a cache's limit falls to its size at this interval: it takes a checkpoint to show the
-/// freed space. Afterward, the limit grows by this fraction at each interval.
+/// While the store is nearly full, a cache's limit is lowered to its current size at this interval, since freed space
+/// shows only after a checkpoint. Afterward, the limit grows by the fraction below at each interval.
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
 const GROWTH_DIVISOR: u64 = 32;
 
-/// The lowest limit for lack of space, from which it can grow again in minutes.
+/// The minimum to which low disk space shrinks a cache's limit. From there it can recover within minutes.
 const LIMIT_BYTES_MIN: u64 = 256 << 10;
 
-/// Time for the deletes of other owners to arrive. Within these bounds, it is as long as a batch takes here.
+/// Bounds on the wait for other owners' deletes to arrive. Within them, the wait is as long as a local batch takes.
 const PEER_WAIT: Duration = Duration::from_millis(10);
 const PEER_WAIT_MAX: Duration = Duration::from_millis(200);
 
@@ -49,17 +49,17 @@ const PEER_WAIT_MAX: Duration = Duration::from_millis(200);
 const IDLE_FACTOR: u32 = 4;
 const IDLE_MIN: Duration = Duration::from_millis(50);
 
-/// What the evictor remembers of one cache.
+/// The eviction state of one cache.
 #[derive(Default)]
 struct Evictor {
     /// Where the next sample begins: a partition, and a key in it.
     cursor: (u32, Option<StoreKey>),
     overflowing_since: Option<Duration>,
-    /// The last pass should have evicted something, and could not.
+    /// Whether the last pass needed to evict entries, but could not.
     has_failed: bool,
-    /// Of the last sample.
+    /// The read coverage of the last sample.
     coverage: ReadCoverage,
-    /// When its limit last fell and grew.
+    /// When the cache's limit was last lowered, and last raised.
     shrunk_at: Duration,
     grown_at: Duration,
     next_pass: Duration,
@@ -181,16 +181,18 @@ impl Evictor {
     }
 }
 
-/// The time by which entries count as [misdated](Entry::is_misdated). None does in an `lww` bucket that has other copies:
-/// its tombstone would get a lower clock, and reveal the values that have lost to it. This node's clock may be the wrong one.
+/// The time by which entries count as [misdated](Entry::is_misdated). None does in an `lww` bucket that has other
+/// copies: its tombstone would get a lower clock, and reveal the values that have lost to it. This node's clock may be
+/// the wrong one.
 fn dating_ms(host: &impl Host, name: &str) -> u64 {
     let is_lww = host.layout().bucket(name).conflict_rule == ConflictRule::LastWriterWins;
     let is_alone = host.members().others().next().is_none() && host.region_role() == RegionRole::STANDALONE;
     if is_lww && !is_alone { u64::MAX } else { host.wall_ms() }
 }
 
-/// Evicts victims until the cache is small enough. Returns whether it is, or any of them is gone here. The first owner of a
-/// partition sees most of its reads, so this node starts with its own, and leaves the others alone while they shrink.
+/// Evicts victims until the cache is small enough. Returns whether it is, or any of them is gone here. The first owner
+/// of a partition sees most of its reads, so this node starts with its own, and leaves the others alone while they
+/// shrink.
 async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BTreeMap<u32, View>) -> bool {
     let layout = host.layout();
     let partition = |entry: &Entry| layout.partition(&entry.address.store_key.id());

@@ -19,7 +19,7 @@ use crate::{ClusterState, Host, state::reaping::FULL_STRIP_INTERVAL_MS};
 /// too.
 const STRIP_PAUSE_FACTOR: u32 = 4;
 
-/// Does this node's jobs in audits, forever.
+/// Runs this node's audit jobs. Never returns.
 pub(super) async fn run_jobs(host: &impl Host) {
     let mut differing = Vec::new();
     loop {
@@ -30,7 +30,7 @@ pub(super) async fn run_jobs(host: &impl Host) {
                 differing.clone_from(&swept.differing);
                 host.reaping().progress().has_backlog = swept.is_partial;
             }
-            // Not earlier, or the audit's drain would wait for these syncs.
+            // Sync only now, or the audit's drain would wait for these syncs.
             Ok(JobResult::Released(_)) => host.sync_partitions(&std::mem::take(&mut differing)),
             Ok(JobResult::Noted(_) | JobResult::Drained) | Err(_) => {}
         }
@@ -67,7 +67,7 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
     }
 }
 
-/// Strips expired values while reaping is stalled or passes them over, or this node is short of space, forever.
+/// Strips expired values while reaping is stalled or skips them, or this node is low on disk space. Never returns.
 pub(super) async fn strip_when_needed(host: &impl Host) {
     let (mut last_pass, mut took, mut idle_ms) = (host.uptime(), Duration::ZERO, 0);
     loop {

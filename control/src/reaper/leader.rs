@@ -32,32 +32,33 @@ use crate::{
 
 const LOG: &str = "server::reaper::leading";
 
-/// A failed audit is repeated sooner than usual: most failures are a restart or a ring change. So is one whose
-/// [`membership`] has changed, to include new nodes and to report absent ones.
+/// A failed audit is retried before the regular interval, since most failures are due to a restart or a ring change. An
+/// audit whose [`membership`] has changed is also repeated early, to include new nodes and to report absent ones.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The shortest pause between audits when disk space is low. It doubles, up to the maximum, while they remove nothing.
 const PRESSURE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const PRESSURE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// From then on, it is also at least this many times as long as the audit. Audits pace themselves while they run.
+/// Once the pause has reached its maximum, it is also at least this many times the audit's duration. Audits throttle
+/// themselves while they run.
 const FRUITLESS_PAUSE_FACTOR: u32 = 4;
 
-/// Most requests for an audit that reach the leader in one poll interval, however large the ring is.
+/// The maximum number of audit requests that reach the leader in one poll interval, however large the ring is.
 const REQUESTS_PER_POLL: usize = 16;
 
-/// The number of next leaders with which the leader exchanges clearances (the entries that let audits proceed without a
-/// node). Other nodes get them through the anti-entropy of the settings.
+/// The number of next-in-line leaders with which the leader exchanges clearances (the entries that let audits proceed
+/// without a node). Other nodes get them through the anti-entropy of the settings.
 const DEPUTIES: usize = 3;
 
 /// Time for the result of an audit's votes to reach the last owners and the other regions.
 const VOTES_LAG: Duration = Duration::from_secs(2);
 
-/// What the leader remembers between audits.
+/// The state that the leader keeps between audits.
 struct Leader<'b> {
     /// The nodes that made the last audit fail.
     blocked_by: &'b RefCell<Vec<String>>,
-    /// The replaced node that alone blocks audits, and since when.
+    /// The replaced node that is the only one blocking audits, and since when.
     silent: Option<(NodeId, Duration)>,
     /// The node that the last audit would allow to be locked out.
     may_lock_out: Option<NodeId>,

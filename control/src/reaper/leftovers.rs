@@ -25,15 +25,15 @@ const AUDITS: u64 = 3;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Scans partitions up to their first overdue record, and ends with those that have one.
+/// Finds the partitions that have an overdue record. Each scan stops at the first such record.
 struct Search {
     filter: Filter,
-    /// The last one is being scanned.
+    /// The partitions left to scan. The last one is in progress.
     views: Vec<View>,
     found: Vec<u32>,
 }
 
-/// Searches after every few audits, forever.
+/// Searches for overdue records after every few audits. Never returns.
 pub(super) async fn sync_leftovers(host: &impl Host) {
     let (mut searched_at, mut settled_at) = (0, host.uptime());
     loop {
@@ -62,13 +62,13 @@ pub(super) async fn sync_leftovers(host: &impl Host) {
         let partitions = tasks::run(host, &layout, &mut search, || true).await.unwrap_or_default();
         if !partitions.is_empty() {
             host.sync_partitions(&partitions);
-            // Only the primary region lists dead records, and it may lack these.
+            // Only the primary region lists dead records, and it may lack these records.
             if !host.region_role().is_primary {
                 let ranges = partitions.iter().map(|at| TreePath::of_partition(*at, layout.partition_bits));
                 host.sync_with_regions(ranges.map(|range| range.first_key()).collect());
             }
         }
-        // Audits may complete while the owner that hints are for stays away.
+        // Audits may complete while the target of a hint stays down.
         if !partitions.is_empty() || host.has_hints() && custody_term(host).is_some() {
             host.reaping().progress().overdue_ms = Some(overdue_ms);
         }

@@ -31,7 +31,8 @@ pub(super) async fn settle_after_audits(host: &impl Host) {
     }
 }
 
-/// A rebuild leaves promises in a secondary region too, where no audit runs while they hold back the only dead keys.
+/// A rebuild also leaves Paxos promises in a secondary region. No audit runs there if those promises block the only
+/// dead keys.
 pub(super) async fn settle_in_secondary(host: &impl Host, grace_ms: u64) {
     let horizon = Horizon::agreed(vec![host.wall_ms()], grace_ms);
     free(host, Filter::new(Scope::All, horizon, Purpose::Settle), 0).await;
@@ -53,7 +54,7 @@ pub(super) async fn settle(host: &impl Host, view: View, records: &[Candidate]) 
         };
         let reads: Vec<_> = batch.iter().map(|record| address(host, view, *record).map(read)).collect();
         let outcomes = host.execute(reads.iter().flatten().cloned().collect()).await;
-        // Every further batch would wait as long.
+        // Every further batch would be delayed just as long.
         if let Some(Outcome::Failed(failure)) = outcomes.first()
             && outcomes.iter().all(|it| matches!(it, Outcome::Failed(it) if it.code == ErrorCode::QuorumTimeout))
         {

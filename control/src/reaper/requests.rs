@@ -20,7 +20,7 @@ use crate::{ClusterState, Host, upgrade};
 /// Yield to the thread's other work after confirming this many records: about a tenth of a millisecond.
 const RECORDS_PER_TURN: usize = 32;
 
-/// Answers a node, which may be this one.
+/// Handles a request from a peer, or from this node itself.
 pub async fn answer(host: &impl Host, request: Request) -> Result<Reply, Failure> {
     let is_from_leader = matches!(request, Request::Open { .. } | Request::Start { .. } | Request::Poll { .. });
     let received = is_from_leader.then(|| request.encode().len());
@@ -30,7 +30,8 @@ pub async fn answer(host: &impl Host, request: Request) -> Result<Reply, Failure
     Ok(reply)
 }
 
-/// The node that leads audits, as seen from here. Two leaders can only make each other's nodes absent.
+/// The audit leader, in this node's view. With two leaders, the worst case is that each audit counts the other's nodes
+/// as absent.
 pub fn leader(host: &impl Host) -> Option<NodeIndex> {
     let layout = host.layout();
     if custody_term(host).is_some() { candidates(host, &layout).next() } else { reap::leader(&layout) }
@@ -42,7 +43,7 @@ pub(super) fn candidates(host: &impl Host, layout: &Layout) -> impl Iterator<Ite
     members.filter(|(_, member)| member.id == host.id() || !host.is_down(member.id)).map(|(index, _)| index)
 }
 
-/// `None` while audits need every node.
+/// The current custody term, or `None` while audits need every node.
 pub(super) fn custody_term(host: &impl Host) -> Option<u64> {
     reap::custody_term(&host.layout(), &host.state().settings.get(), host.region_role())
 }
@@ -57,7 +58,7 @@ async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
                 crate::lock_out::note_custodians(settings);
             }
         };
-        // This also waits until the workers follow the settings that the audit relies on.
+        // This also waits until the workers have applied the settings that the audit relies on.
         host.blocking(move |host| host.edit_settings(None, edit)).await?;
     }
     let (reaping, term) = (host.reaping(), custody_term(host));

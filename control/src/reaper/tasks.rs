@@ -23,10 +23,10 @@ use super::{
 };
 use crate::{ClusterState, Event, Host};
 
-/// Most nodes that are asked at the same time.
+/// The maximum number of nodes that are called concurrently.
 const CALLS_MAX: usize = 32;
 
-/// The reaper's own operations that are in flight together, and the bytes of their records. They share commits.
+/// Limits on the reaper's own operations in flight, and on the bytes of their records. A batch shares its commits.
 pub(super) const BATCH_OPERATIONS_MAX: usize = 256;
 pub(super) const BATCH_BYTES_MAX: u64 = 2 << 20;
 
@@ -70,12 +70,13 @@ pub(super) async fn run<T: Task>(
     Err(Failure::new(ErrorCode::Unavailable, "the audit was abandoned"))
 }
 
-/// Whether all nodes know audits under pressure, hidden records and the stripping of strong values.
+/// Whether all nodes support audits under pressure, hidden records and the stripping of strong values.
 pub(super) fn is_upgraded(host: &impl Host) -> bool {
     host.own_versions().cluster >= Feature::Fences.since()
 }
 
-/// Whether this node is the first running owner of a partition. Any owner may free a key, and each starts with these.
+/// Whether this node is the first live owner of a partition. Any owner may free a key, but each starts with the
+/// partitions for which it is first.
 pub(super) fn is_first(host: &impl Host, partition: u32) -> bool {
     let known = host.members();
     let is_up = |owner: &NodeIndex| {

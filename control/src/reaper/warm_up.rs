@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct WarmUp {
     began: Duration,
-    /// When the cache was last within its quota, or got tombstones.
+    /// When the cache was last within its quota, or last received tombstones.
     relieved_at: Duration,
     tombstone_bytes: u64,
 }

@@ -29,7 +29,7 @@ const POLL_MS: u64 = 25;
 /// The list is updated when a ring's epoch has risen by this much.
 const EPOCH_DRIFT_MAX: u64 = 64;
 
-/// How many epochs a lost primary may have had beyond the one in the list.
+/// How far a lost primary's epoch may have advanced beyond the one in the list.
 const LOST_EPOCHS: u64 = 1_024;
 
 /// How long a forced removal waits for the remaining regions to notice the loss. More than the time between pings.
@@ -40,10 +40,10 @@ const HANDOVER_TICKS_MAX: u64 = 30;
 
 const ENDPOINTS_MAX: usize = 64;
 
-/// How often a command is planned again because the leader has changed the list first.
+/// How many times a command is replanned because the leader changed the list first.
 const CONFLICTS_MAX: usize = 3;
 
-/// Every command may be repeated.
+/// An operator's command to change the regions. All commands are safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Links an empty ring. For an existing region, replaces its endpoints and cancels its removal. The first command
@@ -53,7 +53,7 @@ pub enum Command {
     Remove { name: String },
     /// Removes regions at once. If the primary is among them, the region that receives the command takes over.
     ForceRemove { names: Vec<String> },
-    /// Naming the current primary cancels a promotion.
+    /// Makes a region the primary. Naming the current primary cancels a promotion.
     Promote { name: String },
 }
 
@@ -64,16 +64,16 @@ variants!(Command {
 /// The state of the current phase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// How much of its passes is done, in thousandths.
+    /// The progress of the phase's sync passes, in thousandths.
     pub permille: u32,
-    /// What else it waits for.
+    /// Any other condition that the phase is waiting for.
     pub obstacle: Option<String>,
 }
 
 type Reports = [(RegionId, Result<Report, Failure>)];
 
 impl<H: Host> Replicator<H> {
-    /// Starts a change. Any node of any region takes commands.
+    /// Starts a change. Any node of any region accepts commands.
     pub async fn command(self: &Rc<Self>, command: Command) -> Result<(), Failure> {
         for _ in 0..CONFLICTS_MAX {
             match self.try_command(&command).await {

@@ -18,7 +18,7 @@ use dynamo::{
 
 use super::{Phase, RegionId, Sender};
 
-/// Most elements of a sequence. It bounds the memory that a short message can claim.
+/// The maximum number of elements in a sequence. It bounds the memory that a short message can make a node allocate.
 const ELEMENTS_MAX: u32 = 1 << 20;
 
 pub trait Codec: Sized {

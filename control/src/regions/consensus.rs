@@ -24,7 +24,7 @@ use super::{
 /// region that decided the last one, and 32 bits for the number of lists since.
 pub(super) const TAKEOVER_SHIFT: u32 = 40;
 
-/// A round has its proposer's epoch above this many bits. Releases before 0.3.0 start at 0 there.
+/// The bits of a Paxos round above this shift hold the proposer's epoch. Releases before 0.3.0 start at 0 there.
 const EPOCH_SHIFT: u32 = 32;
 
 const ROUNDS_MAX: u64 = 5;
@@ -48,7 +48,8 @@ impl<H: Host> Replicator<H> {
         // A primary is replaced only once.
         let is_second_takeover = version as u32 == 0 && version >> TAKEOVER_SHIFT == decided >> TAKEOVER_SHIFT;
         let inherited = self.inherited_vote(version);
-        // A vote on a later version shows that this one is decided. The same settings have its list.
+        // A vote on a later version proves that this one is decided. The settings with that vote also hold the decided
+        // list.
         if version <= decided || is_second_takeover || inherited.as_ref().is_some_and(|it| it.1.version > version) {
             return Err(conflict());
         }
@@ -66,7 +67,7 @@ impl<H: Host> Replicator<H> {
             // Within a version, the highest bytes win, and they begin with the ballot.
             settings.set_versioned(&vote_setting(version), accepted.encode(), version);
             self.host.merge_settings(settings).await?;
-            // A handover that has overtaken the write lacks the vote.
+            // Check again: a handover that ran before the write completed has missed the vote.
             self.check_unsealed(ballot)?;
         }
         Ok(Reply::Voted { promised, accepted: own.into_iter().chain(inherited).max_by_key(|it| it.0) })
@@ -159,7 +160,8 @@ impl<H: Host> Replicator<H> {
         quorums
     }
 
-    /// Runs one phase, and raises `round` to the highest of its epoch. Returns what the quorums have accepted, if all agree.
+    /// Runs one phase, and raises `round` to the highest of its epoch. Returns what the quorums have accepted, if all
+    /// agree.
     async fn collect(
         self: &Rc<Self>,
         quorums: &[(Vec<NodeIndex>, usize)],

@@ -34,13 +34,13 @@ const RETRY_MS: u64 = 20;
 pub(super) struct ImportedVersion {
     pub(super) dot: Dot,
     pub(super) clock: u64,
-    /// A touch changes only this.
+    /// The expiry, which is the only field that a touch changes.
     pub(super) expires: u64,
     pub(super) has_value: bool,
 }
 
 impl ImportedVersion {
-    /// Whether it could still take effect and change the result of this read.
+    /// Whether this version could still take effect and change the result of `read`.
     pub(super) fn may_follow(&self, read: &Outcome) -> bool {
         match read {
             Outcome::Found { siblings, .. } => {
@@ -78,9 +78,9 @@ impl<H: Host> Replicator<H> {
         let keys: Vec<_> = gets.iter().map(|get| get.address.store_key).collect();
         let this = Rc::clone(self);
         let pulled = async move { this.pull_keys(&keys, level == Some(Level::All)).await }.boxed_local().shared();
-        // A task of its own, because a drain must wait for its imports even after the deadline.
+        // Spawned as a separate task, because a drain must wait for its imports even after the deadline.
         self.spawn(pulled.clone().map(drop));
-        // The client needs time to turn to this region's other owners, and should do so instead of retrying.
+        // The client needs time to fail over to this region's other owners, and should do so instead of retrying.
         let halfway = self.host.now().after(deadline.since(self.host.now()) / 2);
         if let Err(failure) = self.before(halfway, pulled).await {
             return vec![refusal(Failure { retryable: false, ..unavailable(failure.message) }); gets.len()];

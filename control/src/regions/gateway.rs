@@ -27,10 +27,10 @@ use super::{
     unavailable, unexpected,
 };
 
-/// As many attempts as a coordinator makes.
+/// The same limit on attempts as a coordinator has.
 const ATTEMPTS_MAX: usize = 2 * CONFIGURATIONS_MAX;
 
-/// The answers to some queries, in their order.
+/// The answers to a batch of queries, in query order.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     pub(super) answers: Vec<Answer>,
@@ -38,7 +38,7 @@ pub(super) struct Answers {
     pub(super) floor_clock: u64,
 }
 
-/// One attempt at one query.
+/// Counts the owners' responses to one attempt of one query.
 struct Tally {
     view: View,
     /// The owners of each active configuration, and how many more of them must answer.
@@ -66,7 +66,7 @@ impl<H: Host> Replicator<H> {
         Ok(all)
     }
 
-    /// Executes the first queries, at least one, in a single call.
+    /// Executes as many leading queries as fit in a single call, and at least one.
     pub(super) async fn query_first(
         self: &Rc<Self>,
         region: RegionId,

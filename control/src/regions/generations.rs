@@ -33,10 +33,10 @@ const EXIT_DELAY_TICKS: u64 = 4;
 
 const SEAL_SETTING: &str = "regions.sealed";
 
-/// An epoch that no acceptor refuses as sealed, for reads that rely on no majority.
+/// An epoch that no acceptor refuses as sealed, for reads that do not rely on a majority.
 pub(super) const ANY_EPOCH: u64 = u64::MAX;
 
-/// Names the generations of one region for one witness.
+/// Identifies the generation counter of one region for one witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
     lineage: u64,
@@ -44,11 +44,11 @@ pub struct Series {
     witness: RegionId,
 }
 
-/// Merges by maximum, so sending the default only reads.
+/// A generation counter's value. It merges by maximum, so sending the default value is a pure read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation {
     pub(super) number: u64,
-    /// Whether a node was rejected for lacking it. This only explains the outage to operators.
+    /// Whether a node was rejected for lacking this generation. This only explains the outage to operators.
     is_lost: bool,
     /// At the witness: the nodes of the region that had stored it.
     holders: Vec<NodeId>,
@@ -79,7 +79,7 @@ pub fn seal(settings: &mut Settings, epoch: u64) {
     settings.set_versioned(SEAL_SETTING, epoch.to_le_bytes().to_vec(), epoch);
 }
 
-/// 0 if none is sealed.
+/// The latest sealed epoch, or 0 if there is none.
 pub fn sealed_epoch(settings: &Settings) -> u64 {
     settings.get(SEAL_SETTING).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes)
 }

@@ -23,20 +23,20 @@ use super::{Call, Membership, Region, RegionId, Response};
 
 #[expect(async_fn_in_trait, reason = "the futures stay on one thread")]
 pub trait Host: 'static {
-    /// Counts as a write in flight for watches, until it is dropped.
+    /// A guard that watches count as a write in flight, until it is dropped.
     type Write;
 
     fn now(&self) -> Tick;
     /// Milliseconds since 1970.
     fn wall_ms(&self) -> u64;
     fn random(&self) -> u64;
-    /// With 0, lets other tasks run.
+    /// A zero duration yields to other tasks.
     async fn sleep(&self, duration_ms: u64);
     /// Starts a task later, never within this call. Tasks end with the process.
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()>>>);
 
-    /// Passes a call to [`super::Replicator::receive`] on another node, where it runs to its end even if the caller has
-    /// gone. The error has `maybe_applied` unless nothing was sent.
+    /// Passes a call to [`super::Replicator::receive`] on another node, where it runs to completion even if the caller
+    /// is gone. The error has `maybe_applied` unless nothing was sent.
     async fn call(&self, to: Target<'_>, call: &Call, timeout_ms: u64) -> Result<Response, Failure>;
     /// Calls to a region go to the same gateway until this is called, or a call fails.
     fn change_gateway(&self, region: RegionId);
@@ -50,10 +50,10 @@ pub trait Host: 'static {
     fn state(&self) -> LocalState;
 
     fn membership(&self) -> Option<Arc<Membership>>;
-    /// Stores it durably, unless a later one is stored. From then on, the node's coordinators act on its role, and its
-    /// replica reports its term with every reply.
+    /// Stores the membership durably, unless a newer one is stored. From then on, the node's coordinators act on its
+    /// role, and the node's replica reports its term with every reply.
     fn save_membership(&self, membership: &Membership) -> Result<(), Failure>;
-    /// What [`Self::save_votes`] has last stored; empty if nothing.
+    /// The bytes that [`Self::save_votes`] stored last; empty if there are none.
     fn votes(&self) -> Result<Bytes, Failure>;
     fn save_votes(&self, votes: &[u8]) -> Result<(), Failure>;
 
@@ -70,15 +70,16 @@ pub trait Host: 'static {
     fn tree(&self, question: &TreeRequest) -> TreeAnswer;
     /// The clock of the partition's [`Floor`](dynamo::version::register::Floor).
     fn floor_clock(&self, view: &View) -> u64;
-    /// This node with its current mark.
+    /// This node's identity as a sender, with its current mark.
     fn sender(&self) -> Sender;
-    /// Checks the sender like any peer that writes ([`dynamo::reap::Participant::admits`]), then commits the operations.
+    /// Checks the sender like any peer that writes ([`dynamo::reap::Participant::admits`]), then commits the
+    /// operations.
     async fn write(&self, sender: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply>;
     fn begin_write(&self) -> Self::Write;
     /// See [`dynamo::watch::log::WriteLog::announce`].
     fn announce(&self, store_key: StoreKey, dot: Dot);
 
-    /// Has this node's coordinator execute operations as [`dynamo::coordinator::Input::Unrouted`].
+    /// Executes operations on this node's coordinator, as [`dynamo::coordinator::Input::Unrouted`].
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply>;
     /// Waits until the operations that this node coordinates have ended.
     async fn drain_operations(&self);

@@ -28,7 +28,8 @@ const PUBLISHED: Series = Series::local(1);
 /// The import fence of a node that has drained before any was raised.
 const FIRST: u64 = 1;
 
-/// What a gateway knew when it issued a token. With an old term, it may have admitted a removed node or region.
+/// A gateway's state at the time it issued a token. A gateway with an old term may have admitted a removed node or
+/// region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportTag {
     pub(super) fence: u64,
@@ -38,7 +39,7 @@ pub struct ImportTag {
 structure!(ImportTag { fence, term });
 
 impl<H: Host> Replicator<H> {
-    /// Whether this ring's audits go on without absent nodes.
+    /// Whether this ring's audits proceed without absent nodes.
     pub(super) fn tolerates_absence(&self) -> bool {
         let Some(known) = self.host.membership().filter(|known| known.role().is_linked) else { return false };
         reap::custody_term(self.host.ring().newest(), &self.host.settings(), known.role()).is_some()
@@ -72,7 +73,7 @@ impl<H: Host> Replicator<H> {
         self.store_import_fence(latest.number.max(FIRST)).await
     }
 
-    /// It must be durable, because a gateway can outlast an owner's restart.
+    /// Stores the fence. It must be durable, because a gateway can outlive an owner's restart.
     pub(super) async fn store_import_fence(&self, fence: u64) -> Result<(), Failure> {
         self.merge_generation(PUBLISHED, Generation::numbered(fence), ANY_EPOCH).await?;
         self.import_fence.update(|own| own.max(fence));

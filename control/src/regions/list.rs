@@ -12,8 +12,9 @@ use dynamo::{
 
 use super::{Codec, codec::structure, invalid};
 
-/// Changes are refused that would give a key more owners over all regions, since a record can hold the siblings of each.
-/// Regions change their rings independently and can exceed it together, so nothing may rely on it.
+/// The maximum number of owners of a key across all regions, since a record can hold siblings from each. Changes that
+/// exceed it are refused. But regions change their rings independently and can exceed it together, so nothing may rely
+/// on this limit.
 pub const OWNERS_MAX: usize = 30;
 
 /// Addresses per region in the list: enough to find a live node.
@@ -26,7 +27,7 @@ const SETTING: &str = "regions";
 /// format does not allow another field.
 pub(super) const TAKEOVER_UNIT: u64 = 1 << 32;
 
-/// The version of the list that added the region, so it is never reused.
+/// Identifies a region by the version of the list that added it, so an ID is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RegionId(pub u64);
 
@@ -38,13 +39,13 @@ pub struct RegionList {
     /// The version that last changed the regions, their roles or their acceptors, rather than only their addresses.
     pub term: u64,
     pub regions: Vec<Region>,
-    /// Its acceptors decide the next version.
+    /// The primary region, whose acceptors decide the next version.
     pub primary: RegionId,
     pub change: Option<Change>,
     /// The low half counts the epochs of earlier primaries, and the high half the takeovers since cluster version 4.
     pub ballot_base: u64,
     pub floor_clock: u64,
-    /// The most owners that a key had at the end of any earlier term.
+    /// The highest number of owners that a key had at the end of any earlier term.
     pub peak_owners: u8,
 }
 
@@ -52,7 +53,7 @@ pub struct RegionList {
 pub struct Region {
     pub id: RegionId,
     pub name: String,
-    /// Chosen by an operator, and tried before the addresses of the ring's members.
+    /// Addresses that an operator chose. They are tried before those of the ring's members.
     pub endpoints: Vec<String>,
     pub ring: RingInfo,
 }
@@ -80,14 +81,14 @@ pub enum Phase {
     Joining,
     /// The region refuses clients, and delivers its hints. Then it is `Leaving`.
     Draining,
-    /// All others copy from every owner in the region.
+    /// All other regions copy from every owner in this region.
     Leaving,
     /// The region catches up with the primary, to keep `Promoting` short.
     Preparing,
     /// No region decides strong keys. The region syncs from the primary, which makes the owners that it reads there
     /// store this list first.
     Promoting,
-    /// The region has replaced a lost primary, and passes over all others before it decides.
+    /// The region has replaced a lost primary, and syncs from all other regions before it decides strong keys.
     Recovering,
 }
 

@@ -44,7 +44,7 @@ pub struct Response {
     pub reply: Result<Reply, Failure>,
 }
 
-/// Each variant names its reply.
+/// A request between nodes. Each variant's comment names its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// [`Reply::Done`].
@@ -53,7 +53,7 @@ pub enum Request {
     Records { queries: Vec<Query>, needs_all: bool },
     /// From a gateway to an owner: [`Reply::Answers`].
     Replica { sender: Sender, queries: Vec<(View, Query)> },
-    /// The same from a gateway that has an import fence.
+    /// Like `Replica`, from a gateway that has an import fence.
     Tagged { tag: ImportTag, sender: Sender, queries: Vec<(View, Query)> },
     /// To a gateway: imports that must not be repeated with another token. [`Reply::Answers`].
     Pinned { token: u64, queries: Vec<Query> },
@@ -63,7 +63,7 @@ pub enum Request {
     Report,
     /// The state of the callee's whole ring: [`Reply::Report`].
     Survey,
-    /// With the hashes of what the caller has: [`Reply::Shared`].
+    /// Fetches the shared state, given the hashes of the caller's copies: [`Reply::Shared`].
     Shared { tables: u128, buckets: u128 },
     /// To the primary: [`Reply::Changed`].
     SetBucket { name: String, before: BucketProperties, after: BucketProperties },

@@ -15,7 +15,7 @@ use dynamo::{
 
 use super::{Answer, Host, ImportTag, Query, Replicator, Reply, Sender, message::Budget, unexpected};
 
-/// Reads between two yields to other tasks, such as the stream.
+/// The number of reads between yields to other tasks, such as the write stream.
 const READS_PER_TURN: usize = 16;
 
 impl<H: Host> Replicator<H> {

@@ -13,21 +13,21 @@ use dynamo::{
 
 use super::message::Budget;
 
-/// What an entry costs in memory besides its record.
+/// The memory overhead of an entry, in addition to its record.
 pub(super) const ENTRY_BYTES: usize = 256;
 
-/// Bytes in flight at most: 50 MB/s per node at a round trip of 80 ms.
+/// The maximum number of bytes in flight: 50 MB/s per node at a round trip of 80 ms.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// Batches in flight at most: enough for a round trip of 640 ms at the rate at which they are sent.
+/// The maximum number of batches in flight: enough for a round trip of 640 ms at the rate at which they are sent.
 const WINDOW_BATCHES: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Queue {
     bytes_max: usize,
-    /// Of the waiting entries and those in flight.
+    /// The total size of the waiting entries and those in flight.
     bytes: usize,
-    /// By serial number.
+    /// Entries that wait to be sent, by serial number.
     waiting: BTreeMap<u64, Entry>,
     serials: BTreeMap<StoreKey, u64>,
     /// Batches, by the serial number of their first entry.
@@ -38,7 +38,7 @@ pub(super) struct Queue {
     discarded_below: u64,
 }
 
-/// After a merge it has the serial number and the time of its oldest write.
+/// A queued record. A merged entry keeps the serial number and the time of its oldest write.
 #[derive(Debug)]
 pub(super) struct Entry {
     serial: u64,
@@ -123,7 +123,7 @@ impl Queue {
         self.waiting.keys().next().is_some_and(|first| *first < serial)
     }
 
-    /// Gives up on all entries below a serial number. Returns the keys of those that were waiting.
+    /// Discards all entries below a serial number. Returns the keys of those that were waiting.
     pub(super) fn discard_below(&mut self, serial: u64) -> Vec<StoreKey> {
         self.discarded_below = self.discarded_below.max(serial);
         let mut keys = Vec::new();

@@ -29,16 +29,17 @@ use super::{
 
 const BARRIER_POLL_MS: u64 = 50;
 
-/// How long a drain lets the queues empty before it leaves their records to sync.
+/// How long a drain waits for the queues to empty before it leaves their records to anti-entropy.
 const QUEUE_WAIT_MS: u64 = 1_000;
 
-/// Barriers whose results are kept. Abandoned audits may still poll theirs, and must not evict that of the current one.
+/// The number of barriers whose results are kept. Abandoned audits may still poll theirs, and must not evict the
+/// current audit's result.
 const BARRIERS_MAX: usize = 8;
 
-/// Begins the message of another region's failure, which reaches the audit's leader through the node that has asked.
+/// The message prefix of another region's failure, which reaches the audit leader through the node that made the call.
 const REGION: &str = "region ";
 
-/// "region NAME", if that region has failed a node's part in an audit.
+/// Returns "region NAME" if that region caused a node's audit step to fail.
 pub(crate) fn failed_region(failure: &Failure) -> Option<&str> {
     failure.message.split_once(':').map(|(name, _)| name).filter(|name| name.starts_with(REGION))
 }
@@ -46,12 +47,12 @@ pub(crate) fn failed_region(failure: &Failure) -> Option<&str> {
 /// A barrier that this node was asked to lead.
 pub(super) struct Barrier {
     id: u64,
-    /// `None` while it runs.
+    /// `Ok(None)` while the barrier runs.
     result: Result<Option<Notes>, Failure>,
 }
 
 impl<H: Host> Replicator<H> {
-    /// The end of [`reap::Job::Drain`]. The records of the operations that were drained must have been passed in.
+    /// The last step of [`reap::Job::Drain`]. The records of the drained operations must already have been passed in.
     pub async fn drain(self: &Rc<Self>) -> Result<(), Failure> {
         let links = self.links().into_iter().filter(|_| !bug::is_on(Bug::ReapIgnoresQueue));
         let links: Vec<(u64, Rc<Link>)> = links.map(|link| (link.queue.borrow().next_serial(), link.clone())).collect();
@@ -64,14 +65,15 @@ impl<H: Host> Replicator<H> {
         }
         self.fetch_import_fence().await?;
         self.token.set(self.host.random());
-        // Twice, because a sync that ends may leave an import that still waits for its slowest owner.
+        // Drain twice, because a finished sync may leave an import that is still waiting for its slowest owner.
         self.in_flight.drain().await;
         self.in_flight.drain().await;
         Ok(())
     }
 
     /// Must succeed between receiving a token and using it. A node that was removed from its ring was not drained, and
-    /// may not know; the acceptors in the latest list do, because no audit runs while one of them is removed itself.
+    /// may be unaware of its removal. The acceptors in the latest list do know, because no audit runs while one of them
+    /// is itself removed.
     pub(super) async fn confirm_membership(self: &Rc<Self>) -> Result<(), Failure> {
         let (known, ring, me) = (self.membership()?, self.host.ring(), self.host.sender().id);
         if known.acceptors().contains(&me) || bug::is_on(Bug::RemovedNodeStreams) {

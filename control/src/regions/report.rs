@@ -12,7 +12,7 @@ use super::{
     unexpected,
 };
 
-/// Members that are asked concurrently.
+/// The maximum number of members that are called concurrently.
 const CALLS_MAX: usize = 128;
 
 /// The suffix of the name of an absent node that was replaced. A report's format does not allow another list.
@@ -23,13 +23,13 @@ pub(super) const FOUNDING_TERM: u64 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Of the node that made the report.
+    /// The ring as seen by the node that made the report.
     pub ring: RingInfo,
     pub term: u64,
-    /// The members that answered, and the names of the others.
+    /// The number of members that responded, and the names of the others.
     pub nodes: u32,
     pub absent: Vec<String>,
-    /// Counting every replica.
+    /// The number of records, counting every replica.
     pub records: u64,
     pub has_users: bool,
     /// Whether the region is closed, and its owners have every write that it has acknowledged.
@@ -43,16 +43,16 @@ pub struct Report {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkReport {
     pub region: RegionId,
-    /// Whether every node reaches it, and whether any does.
+    /// Whether every node can reach the region, and whether any node can.
     pub is_up: bool,
     pub is_reached: bool,
     pub error: Option<String>,
     pub round_trip_ms: u64,
-    /// What the other region has not confirmed yet.
+    /// The backlog that the other region has not acknowledged yet.
     pub queued_records: u64,
     pub queued_bytes: u64,
     pub queue_age_ms: u64,
-    /// Partitions with writes that the stream has lost.
+    /// The number of partitions with writes that the stream has dropped.
     pub dirty_partitions: u64,
     /// The time since the oldest of the latest passes began; before the first pass, since the link was started.
     pub sync_age_ms: u64,
@@ -61,7 +61,7 @@ pub struct LinkReport {
     pub synced_records: u64,
     /// The first and last positions of the ranges that were pulled in the report's term, if a change waits for that.
     pub passed: Vec<(u64, u64)>,
-    /// The highest that these passes have seen in the other region.
+    /// The highest epoch that these passes have seen in the other region.
     pub epoch: u64,
     pub floor_clock: u64,
 }

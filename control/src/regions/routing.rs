@@ -16,13 +16,13 @@ use super::{
     Report, Request, Response, Target, unavailable,
 };
 
-/// A call may have to be repeated for the list and for the token, and once more if either has changed meanwhile.
+/// A call may need a retry to send the list, one to obtain the token, and one more if either has changed meanwhile.
 const ATTEMPTS_MAX: usize = 4;
 
 /// Ticks between pings of a region that responds.
 const PING_TICKS: u64 = 2;
 
-/// Where a call comes from, as its connection has proved.
+/// The origin of a call, as authenticated by its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     OwnRing,
@@ -58,7 +58,7 @@ impl<H: Host> Replicator<H> {
         let _ = self.ask_node(node, Request::Ping).await;
     }
 
-    /// `None` if the request is to be served.
+    /// Admits a call. Returns `None` if the request should be served.
     async fn admit(self: &Rc<Self>, origin: Origin, call: &Call) -> Result<Option<Reply>, Failure> {
         let refuse = |message| Err(Failure::new(ErrorCode::WrongCluster, message));
         let known = self.host.membership();
@@ -115,8 +115,8 @@ impl<H: Host> Replicator<H> {
         Ok(is_stale.then_some(Reply::NeedsToken))
     }
 
-    /// Fails unless this ring is empty or has joined meanwhile. Clients may have written to it since the primary checked,
-    /// and their strong writes or users would override the cluster's. Concurrent calls share one survey.
+    /// Fails unless this ring is empty or has joined meanwhile. Clients may have written to it since the primary
+    /// checked, and their strong writes or users would override the cluster's. Concurrent calls share one survey.
     async fn check_still_empty(self: &Rc<Self>) -> Result<(), Failure> {
         let mut is_empty = false;
         if self.is_checking_empty.replace(true) {
@@ -132,8 +132,9 @@ impl<H: Host> Replicator<H> {
         Err(unavailable("it has data or users of its own; remove it, and start its nodes on empty directories"))
     }
 
-    /// Whether this node may take the later id that a call gives it. A cancelled join can reach a ring after the primary
-    /// has found it unlinked and added it again. A node with records must not rejoin: they may have been reaped since.
+    /// Whether this node may take the later id that a call gives it. A cancelled join can reach a ring after the
+    /// primary has found it unlinked and added it again. A node with records must not rejoin: they may have been reaped
+    /// since.
     fn may_rejoin(&self, Membership { me, list }: &Membership, call: &Call) -> bool {
         let is_later = call.lineage == list.lineage && call.to.0 > list.version;
         is_later && !list.is_open(*me) && matches!(self.host.state(), LocalState { records: 0, hints: 0, .. })

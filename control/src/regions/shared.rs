@@ -16,14 +16,15 @@ use super::{
     unavailable, unexpected,
 };
 
-/// Buckets that are changed concurrently, so that they can share an epoch.
+/// The maximum number of buckets that are changed concurrently, so that they can share an epoch.
 const BUCKETS_IN_FLIGHT: usize = 64;
 
-/// Half of the time that a command waits.
+/// Half of a command's timeout.
 const QUEUES_WAIT_MS: u64 = 5_000;
 
 impl<H: Host> Replicator<H> {
-    /// Changes a bucket in all regions. Returns whether it had other properties, once the primary and this ring have them.
+    /// Changes a bucket's properties in all regions. Returns whether they differed, once the primary and this ring have
+    /// applied them.
     pub async fn set_bucket(
         self: &Rc<Self>,
         name: String,
@@ -57,7 +58,7 @@ impl<H: Host> Replicator<H> {
             return Err(unavailable("a region is being promoted; nothing was done. Try again"));
         }
         known.list.regions.iter().try_for_each(|region| region.check_bucket(&name, &after))?;
-        // A region that did not know would accept writes that no majority has decided.
+        // A region that is unaware of the change would accept writes that no majority has decided.
         if after.conflict_rule == ConflictRule::Strong {
             let current = self.host.ring().newest().bucket(&name);
             // After an interrupted attempt, the bucket may be strong only in the caller's region.
@@ -68,7 +69,8 @@ impl<H: Host> Replicator<H> {
                 let message = format!("the properties of {name} were changed concurrently; nothing was done");
                 return Err(Failure::with_message(ErrorCode::Conflict, message));
             }
-            // The other regions were first, and copy the other properties. Repeating the change only confirms it.
+            // The other regions made the bucket strong first, and copy the remaining properties. Repeating the change
+            // only confirms it.
             if current.conflict_rule != ConflictRule::Strong || current == after {
                 self.make_strong_elsewhere(&known, &name, &after).await?;
             }
@@ -104,7 +106,8 @@ impl<H: Host> Replicator<H> {
         replies.into_iter().find_map(Result::err).map_or(Ok(()), |failure| Err(failed(failure).after_another()))
     }
 
-    /// Waits for the writes that the other regions have yet to send here, which a change of a conflict rule must not miss.
+    /// Waits for the writes that the other regions have yet to send here, which a change of a conflict rule must not
+    /// miss.
     pub async fn await_queues(self: &Rc<Self>) -> Result<(), Failure> {
         let Some(known) = self.host.membership() else { return Ok(()) };
         let (began, mut waiting): (_, Vec<_>) = (self.host.now(), known.others().map(|region| region.id).collect());

@@ -12,11 +12,12 @@ use dynamo::{
 
 use super::{Answer, Host, Link, Query, Replicator};
 
-/// The least time between batches, unless they are full. Each costs a flush on every owner that it reaches.
+/// The minimum interval between batches, unless they are full. Each costs a flush on every owner that it reaches.
 pub(super) const BATCH_INTERVAL_MS: u64 = 10;
 
 impl<H: Host> Replicator<H> {
-    /// Queues a record for every other region. Without a record, which the host has had to drop, its partition is synced.
+    /// Queues a record for every other region. If the host had to drop the record (`None`), its partition is synced
+    /// instead.
     pub fn stream(&self, store_key: StoreKey, record: Option<Bytes>) {
         self.links.borrow().values().for_each(|link| self.enqueue(link, store_key, record.clone()));
     }
@@ -33,7 +34,8 @@ impl<H: Host> Replicator<H> {
         link.sync.borrow_mut().mark_dirty(TreePath::around(store_key, self.host.ring().newest().partition_bits));
     }
 
-    /// A node that has left its ring may not send. The other region pulls the records from their owners, as after a crash.
+    /// A node that has left its ring may not send. The other region pulls the records from their owners, as after a
+    /// crash.
     pub(super) fn discard_if_departed(&self, link: &Link) {
         if !self.is_member() && !bug::is_on(Bug::RemovedNodeStreams) {
             let serial = link.queue.borrow().next_serial();
@@ -42,12 +44,12 @@ impl<H: Host> Replicator<H> {
         }
     }
 
-    /// Whether every region that responds has confirmed all queued records.
+    /// Whether every responsive region has acknowledged all queued records.
     pub fn is_flushed(&self) -> bool {
         self.links().iter().all(|link| link.error.borrow().is_some() || link.queue.borrow().bytes() == 0)
     }
 
-    /// Sends batches, forever.
+    /// Sends the queued batches. Never returns.
     pub(super) async fn send_queue(self: &Rc<Self>, link: &Rc<Link>) {
         loop {
             link.ready.until(|| link.error.borrow().is_none() && link.queue.borrow().can_send()).await;

@@ -18,13 +18,13 @@ use super::{
     unavailable, unexpected,
 };
 
-/// Ranges that are compared in one round trip.
+/// The maximum number of ranges compared in one round trip.
 const RANGES_MAX: usize = 256;
 
 /// A range that differs is split into at most 2^4 parts.
 const SPLIT_BITS_MAX: u32 = 4;
 
-/// Keys that are fetched in one call, and such calls in flight.
+/// The maximum number of keys fetched in one call, and of such calls in flight.
 const FETCH_KEYS_MAX: usize = 1_024;
 const FETCHES_MAX: usize = 4;
 
@@ -41,7 +41,7 @@ pub(super) struct SyncState {
     marks: u64,
     /// The co-owners that were down at the last check.
     down: BTreeSet<NodeIndex>,
-    /// The highest that the other region has reported.
+    /// The highest epoch that the other region has reported.
     pub(super) epoch: u64,
     pub(super) floor_clock: u64,
     pub(super) error: Option<String>,
@@ -61,7 +61,7 @@ pub(super) struct Direction {
     pub(super) needs_all: bool,
 }
 
-/// What is left to do after two answers were compared.
+/// The work that remains after two answers were compared.
 #[derive(Default)]
 struct Differences {
     ranges: Vec<Query>,
@@ -82,7 +82,7 @@ impl SyncState {
 }
 
 impl<H: Host> Replicator<H> {
-    /// Syncs with a region whenever that is due, forever.
+    /// Syncs with a region whenever a sync is due. Never returns.
     pub(super) async fn keep_in_sync(self: &Rc<Self>, link: &Link) {
         let mut ticks = 1;
         while let Ok(known) = self.membership() {

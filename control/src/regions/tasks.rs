@@ -20,7 +20,7 @@ pub(super) struct Signal {
 /// Futures that run concurrently.
 pub(super) struct Pending<F>(Vec<Pin<Box<F>>>);
 
-/// Tracks work, so that a drain can wait for what has begun before it.
+/// Tracks work in flight, so that a drain can wait for the work that began before it.
 #[derive(Default)]
 pub(super) struct InFlight(Rc<Running>);
 
@@ -68,7 +68,7 @@ impl<F: Future> Pending<F> {
         Self(futures.into_iter().map(Box::pin).collect())
     }
 
-    /// The result of the next future that ends; `None` if there are no more.
+    /// The result of the next future to complete; `None` if there are no more.
     pub(super) async fn next(&mut self) -> Option<F::Output> {
         poll_fn(|context| {
             for at in 0..self.0.len() {

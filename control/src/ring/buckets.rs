@@ -27,8 +27,8 @@ use crate::{
     survey::{MemberReports, catch_up, collect_reports_from},
 };
 
-/// Most attempts to propose a bucket's properties while other changes are decided first. Each lost attempt means that
-/// another caller has succeeded.
+/// The maximum number of attempts to propose a bucket's properties when other changes win the epoch. Each lost attempt
+/// means that another caller has succeeded.
 const ATTEMPTS: usize = 16;
 
 /// Commits the properties of a bucket; the result has no changes if it has them already. The caller announces the
@@ -62,7 +62,8 @@ pub async fn set_bucket(host: &impl Host, change: SetBucket, author: &str) -> Re
 
 async fn commit(host: &impl Host, request: &Arc<BucketRequest>) -> Result<CommitResult, Failure> {
     for _ in 0..ATTEMPTS {
-        // The acceptors know the latest epoch and what is staged. The others can only add the progress of moves.
+        // The acceptors know the latest epoch and the staged changes. Other members could add only the progress of
+        // moves.
         let known = host.members();
         let asks_all = !known.is_large() || !is_settled(known.layout());
         let survey = collect_reports_from(host, |member| asks_all || known.is_acceptor(member)).await?;

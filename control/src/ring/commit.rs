@@ -123,8 +123,8 @@ async fn decide_alone(
     Ok(decision(host, new, false))
 }
 
-/// Refuses to make a quorum depend on leaving nodes that don't respond. If their disks are gone, nothing could show that they
-/// stored no write after rejoining, so only a force-removal could undo the change.
+/// Refuses to make a quorum depend on leaving nodes that don't respond. If their disks are gone, nothing could show
+/// that they stored no write after rejoining, so only a force-removal could undo the change.
 async fn check_rejoining(host: &impl Host, survey: &MemberReports, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let (staged, departures) = (&survey.staged.encode(), &survey.departures.encode());
     let leaving = old.members.iter().filter(|member| member.state == MemberState::Leaving);
@@ -152,8 +152,8 @@ async fn check_rejoining(host: &impl Host, survey: &MemberReports, old: &Layout,
     Ok(())
 }
 
-/// Has the members fetch this node's layout without waiting for gossip. In a large ring, [`commit`] leaves that to its caller, which
-/// replies first.
+/// Has the members fetch this node's layout without waiting for gossip. In a large ring, [`commit`] leaves that to its
+/// caller, which replies first.
 pub async fn announce(host: &impl Host) {
     if let Err(failure) = collect_reports(host).await {
         tracing::debug!(target: LOG, why = %failure.message, "could not notify the other nodes of the committed layout; gossip will propagate it");
@@ -169,8 +169,8 @@ pub(crate) async fn decide(host: &impl Host, layout: Arc<Layout>, next: &Layout)
     seal_for_rejoins(host, &layout, next).await?;
     match propose(host, Arc::clone(&layout), next).await? {
         ProposalOutcome::Decided(decided) => Ok(conclude(host, &decided, false).await),
-        // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions that have become
-        // stable.
+        // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions
+        // that have become stable.
         ProposalOutcome::Conflict(decided) => {
             let is_other = plan_hash(&layout, &decided) != plan_hash(&layout, next);
             Ok(conclude(host, &decided, is_other).await)

@@ -68,7 +68,8 @@ fn is_leaving(node: NodeId, layout: &Layout) -> bool {
     member.is_some_and(|member| member.state == MemberState::Leaving)
 }
 
-/// A task may never see the layout in which this node was active again, but that layout drops the recorded departure.
+/// Whether this node has departed. A task may miss the layout in which the node was active again, but that layout drops
+/// the recorded departure.
 fn has_departed(node: &impl ClusterState, layout: &Layout) -> bool {
     is_leaving(node.id(), layout) && node.departure_of(node.id()) >= Some(Departure::Left)
 }
@@ -84,8 +85,8 @@ fn departure_under(node: NodeId, layout: &Layout) -> Departures {
     departures
 }
 
-/// Records that this node has left, and reports it to the other nodes. One that remembers it is enough, because they exchange their
-/// records.
+/// Records this node's departure and reports it to its peers. It is enough that one of them stores it, because they
+/// exchange their departures.
 async fn report_departure(host: &impl Host, departure: Departures) -> Result<(), Failure> {
     let epoch = departure.epoch();
     host.offload(move |host| host.join_departures(&departure)).await?;

@@ -2,7 +2,7 @@
 
 use dynamo::layout::{BucketProperties, ConflictRule, Layout, Member, MemberState};
 
-/// The changes from `old` to `new`; without `old` they are not known.
+/// Describes the changes from `old` to `new`. Without `old`, they are unknown.
 pub fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
     let Some(old) = old else { return first(new) };
     let mut words = Vec::new();
@@ -30,7 +30,8 @@ pub fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
         words.push(format!("the acceptors for the next change are {}", acceptor_names(new).join(", ")));
     }
     if words.is_empty() {
-        // A plan may be committed without staged changes, to give new owners to partitions that lost theirs when nodes were force-removed.
+        // A plan may be committed without staged changes, to give new owners to partitions that lost theirs when nodes
+        // were force-removed.
         words.push(match changed_partitions(new) {
             0 => "no user-visible change".to_owned(),
             _ => "new owners for partitions whose owners had been force-removed".to_owned(),
@@ -52,7 +53,7 @@ pub fn bucket(name: &str, BucketProperties { level, r, w, conflict_rule }: &Buck
     format!("bucket {name} has new properties: {properties}")
 }
 
-/// The number of partitions that got other owners with a layout.
+/// The number of partitions whose owners changed in this layout.
 pub fn changed_partitions(layout: &Layout) -> u32 {
     let changed = (0..layout.partitions()).filter(|partition| layout.spans.of(*partition).since == layout.epoch);
     u32::try_from(changed.count()).unwrap_or(u32::MAX)

@@ -32,10 +32,10 @@ use crate::{
 
 const LOG: &str = "server::membership::handover";
 
-/// Only reaping, changes of the regions and the replication of restarted nodes wait for an abandoned seal.
+/// An abandoned seal blocks only reaping, region changes and the replication of restarted nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Twice as long as a proposal may take.
+/// Twice the timeout of a proposal.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
 /// Ends abandoned seals by proposing an unchanged layout, which also completes a proposal in doubt. Never returns.
@@ -85,10 +85,12 @@ pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> R
     if is_needed() { exchange_with_majority(host, new, "new", has_lock_outs()).await } else { Ok(()) }
 }
 
-/// Must succeed before `new` is proposed. A lock-out first stores a bar on a majority of unsealed acceptors, so either this
-/// finds the bar, or the lock-out fails. One from before cluster version 4 has no bar, but this finds it if an audit relies on it.
+/// Must succeed before `new` is proposed, in case it makes leaving nodes active again. A lock-out first stores a bar (a
+/// ban on rejoining) on a majority of unsealed acceptors, so either this finds the bar, or the lock-out fails. A
+/// lock-out from before cluster version 4 has no bar, but this still finds it if an audit relies on it.
 ///
-/// It also clears the autopilot's marks of those nodes. A later leader may lack the layout that shows them to be served.
+/// Also clears the autopilot's marks of the rejoining nodes, because a later leader may lack the layout that shows that
+/// the marks were acted on.
 pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let pairs = old.members.iter().zip(&new.members);
     let mut rejoining = pairs.filter(|(old, new)| (old.state, new.state) == (Leaving, Active)).peekable();

@@ -13,18 +13,18 @@ use crate::{
     survey::{ANSWER_TIMEOUT, MemberReports},
 };
 
-/// Most new nodes that are checked; if a plan adds more, the others are not.
+/// The maximum number of new nodes to probe. If a plan adds more, the rest are not checked.
 const PROBES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Newcomers<'a> {
     /// New nodes that accept no connection at any of their addresses.
     pub(super) unreachable: Vec<&'a Member>,
-    /// The reports of the others.
+    /// The reports of the reachable new nodes.
     pub(super) answers: Vec<(NodeId, StageReply)>,
 }
 
-/// Checks the nodes that are in `new` but not in `old`, and sends them what the members know.
+/// Probes the nodes that are in `new` but not in `old`, and sends them the state collected from the members.
 pub(super) async fn probe<'a>(
     host: &impl Host,
     survey: &MemberReports,
@@ -66,12 +66,12 @@ pub(super) async fn check_empty(
     };
     let checks = new.members.iter().filter(is_unproven).map(async |member @ Member { name, .. }| {
         let Some(Ok(answer)) = host.timeout(ANSWER_TIMEOUT, host.stage(member, staged, departures)).await else {
-            // Released scripts commit the join of a node that is down.
+            // Scripts written for earlier releases commit the join of a node that is down.
             return Ok(());
         };
         let report = &answer.rebalance_report;
         let is_empty = answer.records == 0 && report.below == 0 && report.leftovers == 0;
-        // If it has a later layout, this commit can only find out what was decided.
+        // If the node has a later layout, the epoch is already decided, and this commit can only learn the outcome.
         if is_empty || report.epoch > old.epoch {
             return Ok(());
         }

@@ -38,7 +38,7 @@ fn summarize(host: &impl Host, survey: &MemberReports, absent: Vec<Vec<NodeId>>)
             id: member.id,
             answered: answered.contains(&member.id),
             departure: departures.of(member.id),
-            // If the layouts that would show this are missing, the node may be needed.
+            // If the layouts needed to tell are missing, assume that the node is needed.
             is_needed: needed.as_ref().is_none_or(|needed| needed.contains(&index)),
             clock_ahead_ms: clock.ahead_ms,
             clock_uncertainty_ms: clock.uncertainty_ms,

@@ -21,8 +21,8 @@ const LOG: &str = "server::membership::own_changes";
 /// The pause before the next attempt when no member answered.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Commits the new address of a node that is alone in its ring, if nothing else is staged: no other node has to agree, and until the commit
-/// clients look for the node at its old address.
+/// Commits the new address of the only node of a ring, if nothing else is staged. No other node has to agree, and until
+/// the commit, clients try the node's old address.
 pub async fn commit_alone(host: &impl Host) -> bool {
     let Ok(staging) = plan::staging(host).await else { return false };
     let is_all = matches!(&*staging.staged, [Change::Addresses { node: moved, .. }] if *moved == host.id());
@@ -37,8 +37,9 @@ pub async fn commit_alone(host: &impl Host) -> bool {
     }
 }
 
-/// Cancels the joins that other processes requested at this member's address, as after a boot without its volume. They have
-/// ended, since this one has the address, and the next plan would replace this member by one of them.
+/// Cancels the joins that other processes staged at this member's address, such as after a boot without its volume.
+/// Those processes have exited, since this one holds the address, and the next plan would replace this member with one
+/// of them.
 pub async fn cancel_displaced_joins(host: &impl Host) -> Result<(), Failure> {
     let known = host.members();
     let is_asked = |member| !known.is_large() || known.is_acceptor(member);
@@ -69,7 +70,8 @@ pub async fn publish(host: &impl Host, layout: &Layout, changes: &[Change]) {
 }
 
 async fn stage(host: &impl Host, layout: &Layout, changes: &[Change]) -> Result<(), Failure> {
-    // Every plan asks the acceptors, so a newcomer to a large ring tells only them. A new address concerns all members.
+    // Every plan queries the acceptors, so a node that joins a large ring notifies only them. A new address concerns
+    // all members.
     let ring = host.members();
     let is_told = |member| !ring.is_large() || ring.me.is_some() || ring.is_acceptor(member);
     let known = collect_reports_from(host, is_told).await?.staged.pending(layout);

@@ -57,8 +57,8 @@ pub(super) async fn planned(host: &impl Host, ring: &Arc<Ring>, survey: &MemberR
     plan_with(host, ring, survey, MemberReports::rebalance_progress).await
 }
 
-/// The same, with another judgement of which partitions are confirmed as stable. For thousands of nodes this takes a while, so it runs on
-/// another thread.
+/// Like `planned`, but the caller decides which partitions are confirmed as stable. Planning is slow for thousands of
+/// nodes, so it runs on another thread.
 pub(super) async fn plan_with(
     host: &impl Host,
     ring: &Arc<Ring>,
@@ -140,8 +140,8 @@ async fn report(host: &impl Host, ring: &Arc<Ring>, survey: &MemberReports, plan
     }
 }
 
-/// The partitions where operations at `quorum` fail while unresponsive nodes stay so: members that did not answer, and new nodes that
-/// accept no connection.
+/// The partitions where operations at `quorum` fail while unresponsive nodes stay so: members that did not answer, and
+/// new nodes that accept no connection.
 async fn unavailable_partitions(
     host: &impl Host,
     ring: &Arc<Ring>,

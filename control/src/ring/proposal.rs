@@ -16,10 +16,11 @@ use crate::{ClusterState, Host};
 
 const LOG: &str = "server::membership::proposing";
 
-/// How long the acceptors may take to decide: several attempts of several round trips and writes to a disk. An operator waits for it.
+/// The timeout of a proposal: enough for several attempts, each with several round trips and disk writes. An operator
+/// is waiting meanwhile.
 const PROPOSAL_TIME_MS: u64 = 5_000;
 
-/// The pauses before an acceptor that is behind is asked again; together less than [`dynamo::proposer::RESEND_MS`].
+/// The backoff between retries to a lagging acceptor. The total is less than [`dynamo::proposer::RESEND_MS`].
 const BEHIND_PAUSES_MS: [u64; 6] = [2, 4, 8, 16, 32, 64];
 
 /// The answer of an acceptor, or a layout that was fetched.
@@ -69,7 +70,7 @@ pub(crate) async fn propose(
     }
 }
 
-/// Executes a request of the proposer. If it has no answer, the proposer decides whether to repeat it.
+/// Sends one of the proposer's requests. If there is no response, the proposer decides whether to retry.
 async fn ask(host: &impl Host, parent: &Layout, effect: Effect) -> Event {
     let answered = |from: NodeIndex, ballot: Ballot, answer: Result<AcceptorReply, Failure>| match answer {
         Ok(answer) => Event::Answer { from, ballot, answer },
@@ -105,8 +106,8 @@ async fn ask(host: &impl Host, parent: &Layout, effect: Effect) -> Event {
     }
 }
 
-/// An acceptor that lacks the parent layout fetches it within milliseconds. Asking again before the proposer would lets layouts follow
-/// each other quickly, as when several buckets are created at once.
+/// An acceptor that lacks the parent layout fetches it within milliseconds. Asking again before the proposer would lets
+/// layouts follow each other quickly, as when several buckets are created at once.
 async fn vote_when_current(
     host: &impl Host,
     member: &Member,

@@ -16,14 +16,17 @@ use schema::convert::CommitResult;
 
 use crate::{ClusterState, Host, survey::collect_reports_from};
 
-/// How long members that answer may take to fetch and apply a layout. With the decision itself, it fits into the 10 s that a command waits.
+/// How long responsive members may take to fetch and apply a layout. Together with the decision itself, it fits within
+/// a command's 10 s timeout.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The pause between rounds grows by the first of these up to the second: an idle member applies a layout within milliseconds.
+/// The pause between polls grows by this step, up to the maximum below. An idle member applies a layout within
+/// milliseconds.
 const POLL_STEP: Duration = Duration::from_millis(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// How often a member that does not answer is asked to confirm a strong bucket: one that is merely busy may miss a round.
+/// How many times an unresponsive member is asked to confirm a strong bucket, since one that is merely busy may miss a
+/// round.
 const SILENT_ROUNDS: u32 = 2;
 
 /// Waits for the members after a commit, if its layout changes buckets.
@@ -44,11 +47,12 @@ pub async fn confirm_commit(host: &impl Host, decision: &CommitResult) -> Result
     confirm(host, epoch, strong.map(String::as_str)).await
 }
 
-/// Waits until the members that answer have applied an epoch. If it has the `strong` bucket, fails unless all members have.
+/// Waits until the responsive members have applied an epoch. If the epoch makes a bucket `strong`, fails unless all
+/// members have applied it.
 pub async fn confirm(host: &impl Host, epoch: u64, strong: Option<&str>) -> Result<(), Failure> {
     let (until, mut rounds) = (host.uptime() + ROLLOUT_TIMEOUT, 0);
     let known = host.members();
-    // A caller that has waited for long proceeds by itself, so that a queue can't outlast its timeout.
+    // A caller that has waited too long proceeds without the lock, so that queueing can't exceed its timeout.
     let rollout = &host.state().rollout;
     let turn = if known.is_large() { host.timeout(ROLLOUT_TIMEOUT / 2, rollout.turn.lock()).await } else { None };
     let confirmed = turn.as_ref().map(|_| if strong.is_some() { &rollout.by_all } else { &rollout.by_responding });

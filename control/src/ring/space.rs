@@ -15,14 +15,14 @@ use schema::convert::StageReply;
 
 use crate::survey::MemberReports;
 
-/// The size of a partition's copies, and the space that nodes have.
+/// The size of a partition replica, and the disk space of each node.
 #[derive(Debug)]
 pub(super) struct SpaceEstimate {
-    /// Bytes of the records in all copies on the nodes that answered.
+    /// The total record bytes of all partition replicas on the nodes that responded.
     bytes: u64,
-    /// The disk pages that records take: bytes of pages, and bytes of the records in them, of the nodes that reported both.
+    /// The disk overhead of records: bytes of pages, and bytes of the records in them, on the nodes that reported both.
     pages: (u64, u64),
-    /// The number of those copies, in partitions of the plan.
+    /// The number of those replicas, counted in the plan's partitions.
     copies: u64,
     /// What each node reported about its store.
     nodes: BTreeMap<NodeId, NodeSpace>,
@@ -32,13 +32,13 @@ pub(super) struct SpaceEstimate {
 struct NodeSpace {
     used_bytes: u64,
     capacity_bytes: u64,
-    /// Bytes of its records; more come if partitions are still moving to it.
+    /// The size of the node's records. It will grow if partitions are still moving to the node.
     records_bytes: u64,
     is_moving: bool,
 }
 
 impl SpaceEstimate {
-    /// From the reports of members and new nodes, for a plan that follows `old`.
+    /// Builds the estimate from the reports of members and new nodes, for a plan that follows `old`.
     pub(super) fn new(old: &Layout, survey: &MemberReports, newcomers: &[(NodeId, StageReply)], plan: &Plan) -> Self {
         let mut answered = vec![false; old.members.len()];
         for index in survey.answers.iter().filter_map(|(id, _)| old.index_of(*id)) {
@@ -58,7 +58,7 @@ impl SpaceEstimate {
         }
     }
 
-    /// Estimates the bytes of records in this many copies.
+    /// Estimates the record bytes in this many partition replicas.
     pub(super) fn records(&self, copies: u64) -> u64 {
         share(self.bytes, copies, self.copies)
     }
@@ -73,10 +73,10 @@ impl SpaceEstimate {
         let nodes = plan.layout.members.iter().zip(&plan.summary.nodes);
         let warnings = nodes.filter_map(|(member, node)| {
             let space = self.nodes.get(&member.id)?;
-            // Data that an earlier change still moves to it comes as well.
+            // Include the data that an earlier change is still moving to the node.
             let owed = if space.is_moving { self.records(u64::from(node.partitions)) } else { 0 };
             let incoming = self.records(u64::from(node.gained)).max(owed.saturating_sub(space.records_bytes));
-            // Merkle trees, partition statuses and half-empty pages come with the records.
+            // Add the overhead of Merkle trees, partition statuses and half-empty pages.
             let pages = share(self.pages.0.max(self.pages.1), incoming, self.pages.1);
             if pages > 0 { space_warning(&member.name, pages, space.used_bytes, space.capacity_bytes) } else { None }
         });

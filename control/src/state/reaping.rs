@@ -20,7 +20,8 @@ use reports::{
 
 use crate::sync::{Notify, lock};
 
-/// Operators' audits that are remembered, queued ones included. A command reads its result within a second.
+/// The number of operator-requested audits that are remembered, including queued ones. A command reads its result
+/// within a second.
 const RUNS_MAX: usize = 64;
 
 /// How often a node that is short of disk space scans for expired values while it finds none.
@@ -45,25 +46,25 @@ pub struct Progress {
     pub(crate) audited_at: Duration,
     /// The names of the nodes that audits are waiting for.
     pub(crate) waiting_for: Vec<String>,
-    /// The nodes that the last audit that this node led has completed without.
+    /// The nodes that were absent from the last audit that this node led to completion.
     pub(crate) absent: Vec<AbsentNode>,
     /// The last sweep skipped most of this node's partitions because of absent nodes.
     pub(crate) is_mostly_blocked: bool,
-    /// An audit found a proposal for this epoch accepted. Audits with absent nodes may fail until it is decided.
+    /// The epoch for which an audit found an accepted proposal. Audits with absent nodes may fail until it is decided.
     pub(crate) undecided_epoch: u64,
-    /// Why the last audit that this node led has failed.
+    /// Why the last audit that this node led failed.
     pub(crate) error: Option<String>,
     /// The last sweep stopped at its limit.
     pub(crate) has_backlog: bool,
-    /// Records that have been dead for this long are still here, and are to be stripped.
+    /// Set if records that have been dead for this long are still stored here, and should be stripped.
     pub(crate) overdue_ms: Option<u64>,
     pub totals: ReapTotals,
-    /// Operators' audits, the oldest first.
+    /// Operator-requested audits, oldest first.
     pub(crate) runs: VecDeque<(ReapRun, Scope)>,
     pub(crate) barrier: Option<BarrierRequest>,
     /// The filter of the last audit's scan.
     pub(crate) swept: Option<Filter>,
-    /// A request for an audit with [`Scope::Pressure`], as its full buckets.
+    /// A pending request for an audit with [`Scope::Pressure`], given as the names of the full buckets.
     pub(crate) pressure: Option<BTreeSet<String>>,
     pub caches: BTreeMap<String, CacheProgress>,
     /// The store has no space for tombstones beyond the caches' quotas.
@@ -76,7 +77,8 @@ pub struct Progress {
 pub struct TombstoneBacklog {
     pub caches: Vec<String>,
     pub bytes: u64,
-    /// Until the store has no space for more, at their recent rate. `None` if they are not growing.
+    /// The time until the store has no space for more tombstones, at their recent growth rate. `None` if they are not
+    /// growing.
     pub time_left: Option<Duration>,
 }
 
@@ -87,7 +89,7 @@ pub struct CacheProgress {
     pub evicted_bytes: u64,
     /// Neither eviction nor an audit is about to free space.
     pub is_exhausted: bool,
-    /// Its tombstones can't be reaped, and the store has no space for more.
+    /// The cache's tombstones can't be reaped, and the store has no space for more.
     pub(crate) refuses_new_keys: bool,
     /// The node has just started, and leaves eviction to the other owners.
     pub(crate) is_warming_up: bool,

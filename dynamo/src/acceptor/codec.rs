@@ -28,12 +28,12 @@ const BODY_AT: usize = 1 + 16;
 pub enum AcceptorDecodeError {
     /// The first byte names a format this program does not know.
     Format(u8),
-    /// The bytes break the format, or their checksum does not match.
+    /// The bytes are malformed, or their checksum does not match.
     Damaged,
 }
 
 impl Acceptor {
-    /// The bytes that have to be durable before a reply leaves the node.
+    /// Encodes the state, which must be durable before a reply is sent.
     pub fn encode(&self) -> Vec<u8> {
         let accepted_bytes = self.accepted.as_ref().map_or(0, |accepted| accepted.layout.len());
         let mut writer = Writer(Vec::with_capacity(BODY_AT + 64 + accepted_bytes));

@@ -12,7 +12,7 @@ use crate::{
     staging::Change,
 };
 
-/// How full a plan may make a store: a margin below the 85 % at which it refuses values from clients.
+/// The highest disk usage that a plan may cause: a margin below the 85 % at which a store refuses values from clients.
 pub(super) const DISK_PERCENT_MAX: u128 = 80;
 
 /// Checks the conditions that block every change.
@@ -26,8 +26,8 @@ pub(super) fn check_cluster(seen: &Observation<'_>, requests: &Requests<'_>) -> 
     Ok(())
 }
 
-/// No node is taken out during an upgrade, which restarts the others. Nodes may still join: an orchestrator does not
-/// continue an upgrade while a node waits to join, so each would wait for the other.
+/// No node is removed during an upgrade, which restarts the others. Nodes may still join: an orchestrator does not
+/// continue an upgrade while a node waits to join, so the two would deadlock.
 pub(super) fn check_releases(seen: &Observation<'_>) -> Result<(), Wait> {
     let present = seen.reports.iter().filter(|(id, _)| seen.departures.of(**id).is_none());
     let releases: BTreeSet<_> = present.map(|(_, report)| &report.release).collect();
@@ -39,7 +39,8 @@ pub(super) fn check_acceptors(seen: &Observation<'_>, layout: &Layout) -> Result
     if silent.len() * 2 < layout.electors.len() { Ok(()) } else { Err(Wait::NoMajority(silent)) }
 }
 
-/// No change begins during a rebalance, unless it removes one of these `absent` nodes and a moving partition waits for it.
+/// No change begins during a rebalance, unless it removes one of these `absent` nodes and a moving partition waits for
+/// it.
 pub(super) fn check_stable(seen: &Observation<'_>, absent: &[NodeId]) -> Result<(), Wait> {
     let layout = seen.layout();
     let absent: Vec<NodeIndex> = absent.iter().filter_map(|id| layout.index_of(*id)).collect();
@@ -81,8 +82,8 @@ fn check_quorums(seen: &Observation<'_>, plan: &Plan) -> Result<(), Wait> {
     }
 }
 
-/// The replicas of a partition must span as many zones as before. Zones beyond N may go, or a ring with a zone per node
-/// could never shrink.
+/// The replicas of a partition must span as many zones as before. Zones beyond N may be removed, or a ring with a zone
+/// per node could never shrink.
 fn check_zones(old: &Layout, new: &Layout) -> Result<(), Wait> {
     let [before, after] = [old, new].map(|layout| active(layout).map(|member| &member.zone).collect::<BTreeSet<_>>());
     if after.len() >= before.len().min(old.replicas.into()) || bug::is_on(Bug::RemovesWholeZone) {

@@ -25,7 +25,8 @@ pub(super) struct Requests<'a> {
     pub(super) by_operators: usize,
 }
 
-/// The newcomers and the members with a new address, each with the addresses at which the driver must ask it for a report.
+/// The newcomers and the members with a new address, each with the addresses at which the driver must ask it for a
+/// report.
 pub fn nodes_to_probe(layout: &Layout, staged: &StagedChanges) -> Vec<Member> {
     let own = staged.pending(layout).into_iter().filter(|change| is_request(layout, staged, change));
     own.filter_map(|change| match change {
@@ -68,7 +69,8 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// Only an operator takes back a member that is leaving, even if the command went through that member.
+/// Whether a node staged this change for itself. Only an operator can reinstate a leaving member, even if the command
+/// went through that member.
 fn is_request(layout: &Layout, staged: &StagedChanges, change: &Change) -> bool {
     let is_taken_back = matches!(change, Change::Join(node) if layout.index_of(node.id).is_some());
     staged.is_staged_by_its_node(change) && !is_taken_back

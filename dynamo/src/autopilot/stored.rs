@@ -30,7 +30,8 @@ use crate::{
 /// Long enough for nodes that are started together to join in one plan.
 pub const JOIN_DELAY_MS_DEFAULT: u64 = 30_000;
 
-/// The period of the limit on removals: an operator gets a day to notice a fault that kills one node after another.
+/// The period of the rate limit on removals: an operator gets a day to notice a fault that kills one node after
+/// another.
 pub(super) const REMOVAL_PERIOD_MS: u64 = 86_400_000;
 
 /// A removal is reserved against the daily limit before it is proposed. A reservation older than this is renewed first,
@@ -73,10 +74,11 @@ pub enum Mark {
 }
 
 impl Policy {
-    /// The names of its entries; the last one turns the autopilot on.
+    /// The names of the policy's settings. The last one turns the autopilot on.
     pub const SETTINGS: [&str; 4] = [PAUSED, JOIN_DELAY, REMOVE_DEAD_AFTER, MIN_NODES];
 
-    /// The policy, paused or not; `None` if the autopilot is off or the cluster version does not have it.
+    /// Reads the policy, even if it is paused. `None` if the autopilot is off or the cluster version does not support
+    /// it.
     pub fn of(settings: &Settings) -> Option<Self> {
         let number = |name| read(settings, name).and_then(|[number]| u64::try_from(number).ok());
         (settings.version() >= Feature::Autopilot.since()).then_some(Self {
@@ -150,8 +152,8 @@ pub fn is_author(settings: &Settings, layout: &Layout) -> bool {
     settings.get(&name) == Some(value.as_bytes())
 }
 
-/// The entries that clear served leave requests. If an operator takes such a node back, its request would otherwise apply
-/// again once the ring has dropped the layout in which it was leaving.
+/// The entries that clear served leave requests. If an operator takes such a node back, its request would otherwise
+/// apply again once the ring has dropped the layout in which it was leaving.
 pub(super) fn served_leaves(seen: &Observation<'_>) -> impl Iterator<Item = Entry> {
     seen.layout().members.iter().zip(0..=u16::MAX).filter_map(|(member, index)| {
         let name = Mark::Leave.name(NodeIndex(index));

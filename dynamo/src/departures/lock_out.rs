@@ -25,15 +25,16 @@ pub(super) const ACCEPTED: u8 = 5;
 /// Further lock-outs wait until fewer nodes are absent.
 const LISTED_MAX: usize = 16_384;
 
-/// What is left to do for one node. Both sets only shrink.
+/// The remaining steps of one node's lock-out. Both sets only shrink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LockOut {
     unchecked: Partitions,
-    /// Where its records are still accepted.
+    /// The partitions in which the node's records are still accepted.
     accepted: Partitions,
 }
 
-/// Each is a one bit followed by its prefix, so that it keeps its meaning when partitions are split.
+/// A set of partitions. Each is stored as a 1 bit followed by its prefix, so that it stays valid when partitions are
+/// split.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Partitions(BTreeSet<u32>);
 
@@ -59,8 +60,8 @@ impl Departures {
         self.iter().filter(|&(node, departure)| departure == Departure::Replaced && !is_checked(node)).count()
     }
 
-    /// Checks and locks out what an audit allows; `false` if that is nothing new. `absent` has every node that missed the
-    /// audit, with the partitions that it may hold.
+    /// Marks partitions as checked or locked out, as far as an audit allows. Returns `false` if nothing changed.
+    /// `absent` lists every node that missed the audit, with the partitions that it may hold.
     pub fn advance_lock_outs(
         &mut self,
         absent: &BTreeMap<NodeId, BTreeSet<u32>>,

@@ -27,8 +27,8 @@ const KEYS_DEEPEST_MAX: u32 = 1024;
 pub(super) struct Range {
     pub(super) path: TreePath,
     pub(super) ask: TreeQuery,
-    /// It has just been streamed, and is compared to find what the stream missed.
-    /// The value is the width that the stream did not reach.
+    /// Set if the range has just been streamed, and is compared to find differences that the stream missed. The value
+    /// is the width of the part that the stream did not reach.
     pub(super) left_by_stream: Option<u64>,
 }
 
@@ -64,7 +64,8 @@ impl Range {
         }
     }
 
-    /// The next query for a range that differs and has `count` keys. It is listed if it has at most `listed_max`.
+    /// The next query for a range that differs and has `count` keys. Its keys are listed if there are at most
+    /// `listed_max`.
     fn closer(path: TreePath, count: u64, listed_max: u64) -> Self {
         let ask = if path.child(0).is_none() {
             TreeQuery::Keys(KEYS_DEEPEST_MAX)
@@ -78,7 +79,7 @@ impl Range {
 }
 
 impl Comparison<'_> {
-    /// Compares the answers of both sides about a range.
+    /// Compares both replicas' answers for a range.
     pub(super) fn compare(
         &mut self,
         view: &View,

@@ -32,7 +32,7 @@ const RECORDS_PER_DIFFERENCE_MAX: i64 = 4;
 const CREDIT_INITIAL: i64 = 16;
 const CREDIT_MAX: i64 = 512;
 
-/// One failed sample is not enough to give up: an interrupted stream leaves a child whose first records are equal.
+/// One failed sample is not enough to stop: an interrupted stream leaves a child range whose first records are equal.
 const FAILED_SAMPLES_MAX: u32 = 3;
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(super) struct Stream {
     path: TreePath,
     /// All keys up to this one have been compared.
     cursor: Option<StoreKey>,
-    /// The merges of all keys up to this one have been answered.
+    /// The merges of all keys up to this one have completed.
     merged: Option<StoreKey>,
     here: Page,
     there: Page,
@@ -50,7 +50,7 @@ pub(super) struct Stream {
     pending: Vec<Request>,
     /// Rises with differences and falls with equal records. A sample fails below zero.
     credit: i64,
-    /// Since the credit was last at its maximum.
+    /// The number of failed samples since the credit was last at its maximum.
     failed_samples: u32,
     /// The first 64 bits of each child that differs, in ascending order.
     starts: Vec<u64>,
@@ -131,7 +131,8 @@ impl Stream {
         if requests.is_empty() { TaskStep::End(TaskResult::Complete) } else { TaskStep::Ask(requests) }
     }
 
-    /// Returns `false` if the exchange has failed. Refusals are left to the comparison that follows, which reports them.
+    /// Returns `false` if the exchange has failed. Refusals are left to the comparison that follows, which reports
+    /// them.
     fn receive(&mut self, request: Request, answer: RoundAnswer, report: &mut ExchangeReport) -> bool {
         match (request, answer) {
             (Request::ReadHere, RoundAnswer::Move(page)) => {

@@ -30,9 +30,9 @@ const BATCH_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
     pub(super) store_key: StoreKey,
-    /// The digest of this side's record, if there is one.
+    /// The digest of the local record, if there is one.
     pub(super) here: Option<u128>,
-    /// The digest of the other side's record, if there is one.
+    /// The digest of the peer's record, if there is one.
     pub(super) there: Option<u128>,
 }
 
@@ -49,30 +49,30 @@ pub(super) struct Transfer {
 
 #[derive(Debug)]
 enum Stage {
-    /// The records are being read, from the other side if it has one, else here.
+    /// Reading the records: from the peer if it has the key, and otherwise locally.
     Reading(Vec<Difference>),
-    /// The records were sent to be merged at the side that lacks them.
+    /// The records were sent to be merged into the replica that lacks them.
     Merging(Vec<Move>),
-    /// The records were merged here and are read again, to see whether the other side lacks something of the merge.
+    /// Rereading the locally merged records, to see whether the peer lacks any part of the result.
     Rereading(Vec<Merge>),
-    /// The merges were sent to the other side.
+    /// The merged records were sent to the peer.
     Pushing,
 }
 
 #[derive(Debug)]
 enum Move {
-    /// To this side. With the other side's record, if this side already had one and the other side is to receive the
-    /// merge.
+    /// To the local replica. Includes the peer's record if the local replica already had one, and the merged result is
+    /// to be sent back.
     Pull(Option<Merge>),
-    /// To the other side.
+    /// To the peer.
     Push,
 }
 
-/// A key of which both sides had a record. It is merged here first.
+/// A key for which both replicas had a record. It is merged locally first.
 #[derive(Debug)]
 struct Merge {
     store_key: StoreKey,
-    /// The digest of this side's record before the merge.
+    /// The digest of the local record before the merge.
     before: u128,
     there: Bytes,
 }
@@ -82,7 +82,7 @@ impl Transfer {
         Self { view, peer, direction, waiting, piece: PIECE_FIRST, stage: Stage::Pushing }
     }
 
-    /// Continues after a round with its answers, or starts with none.
+    /// Advances with the answers of the last round. The first call passes none.
     pub(super) fn next(&mut self, answers: Vec<RoundAnswer>, report: &mut ExchangeReport) -> TaskStep {
         match mem::replace(&mut self.stage, Stage::Pushing) {
             Stage::Reading(asked) => self.read(asked, answers, report),

@@ -32,7 +32,8 @@ pub const NODES_FOR_SEVEN_ACCEPTORS: usize = 1000;
 /// The maximum number of acceptors of any layout.
 pub const ACCEPTORS_MAX: usize = 7;
 
-/// A rule that a layout breaks. Nothing was changed; the layout must not be used, and has to be planned again.
+/// A validation rule that a layout violates. Nothing was changed; the layout must not be used, and has to be planned
+/// again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LayoutError {
     /// The first layout has epoch 1.
@@ -49,9 +50,9 @@ pub enum LayoutError {
     NodeName(String),
     /// A zone's name breaks the same rules.
     ZoneName(String),
-    /// Two nodes with one name.
+    /// Two nodes have the same name.
     DuplicateName(String),
-    /// Two entries with one identity.
+    /// Two members have the same node ID.
     DuplicateId(NodeId),
     /// A node of weight 0.
     WeightZero(String),
@@ -59,7 +60,7 @@ pub enum LayoutError {
     Address(String),
     /// The number of acceptors is even, zero or too large for the number of active nodes.
     AcceptorCount(usize),
-    /// An acceptor is no active node of the layout, or is named twice.
+    /// An acceptor is not an active node of the layout, or is listed twice.
     InvalidAcceptor(NodeIndex),
     /// More buckets than [`BUCKETS_MAX`].
     TooManyBuckets(usize),
@@ -69,11 +70,11 @@ pub enum LayoutError {
     BucketQuorum(String),
     /// There are not exactly N slots for each partition.
     SlotCount {
-        /// What the number of partitions and N ask for.
+        /// The number of partitions times N.
         expected: usize,
         found: usize,
     },
-    /// A partition has fewer owners than there are nodes for, or an owner behind an empty slot.
+    /// A partition has fewer owners than the active nodes allow, or an owner after an empty slot.
     Owners(u32),
     /// A slot of the partition names no node.
     UnknownOwner(u32),
@@ -83,7 +84,7 @@ pub enum LayoutError {
     OwnerTwice(u32),
     /// More owners of the partition are in one zone than the number of zones makes necessary.
     ZoneCrowded(u32),
-    /// The epochs since which partitions have their owners contradict each other or the layout's own.
+    /// The spans (the epochs since which partitions have had their owners) contradict each other or the layout's epoch.
     Spans,
 }
 

@@ -49,21 +49,21 @@ const BUCKET_BYTES_MIN: usize = TEXT_BYTES_MIN + 4;
 /// node. If they came from the network, ask another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The first byte names a format this program does not know; a newer one may.
+    /// The format byte is unknown to this release; a newer one may support it.
     Format(u8),
-    /// The bytes end before the layout does, or a count promises more than follows.
+    /// The input ends before the layout does, or a count exceeds the remaining bytes.
     Truncated,
     /// Bytes follow after the end of the layout.
     Trailing(usize),
-    /// A text is not UTF-8.
+    /// A string is not UTF-8.
     Text,
-    /// A number is outside its enumeration.
+    /// A value is out of range for its enum.
     Choice { field: &'static str, value: u8 },
-    /// The buckets are not in ascending order of their names, each once.
+    /// The buckets are not in strictly ascending order by name.
     BucketOrder,
-    /// The runs of spans are not the fewest there can be.
+    /// The run-length encoding of the spans is not minimal.
     SpanOrder,
-    /// The bytes are a layout, but one that breaks a rule.
+    /// The layout was decoded, but failed validation.
     Layout(LayoutError),
 }
 
@@ -153,8 +153,8 @@ impl Writer {
         self.0.extend_from_slice(bytes);
     }
 
-    /// A count or a length. One that does not fit would take more memory than it counts; the value then written is beyond
-    /// every limit, so that the bytes do not decode.
+    /// A count or a length. One that does not fit would take more memory than it counts; the value then written is
+    /// beyond every limit, so that the bytes do not decode.
     pub(crate) fn count(&mut self, count: usize) {
         self.bytes(&u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
     }

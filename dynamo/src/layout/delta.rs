@@ -30,20 +30,20 @@ const RUN_BYTES: usize = 6;
 /// The difference of two layouts of one cluster that have the same number of partitions and replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delta {
-    /// The epoch of the earlier one.
+    /// The epoch of the earlier layout.
     pub from_epoch: u64,
-    /// [`Layout::hash`] of the earlier one.
+    /// [`Layout::hash`] of the earlier layout.
     pub from_hash: [u8; 16],
-    /// The epoch of the later one.
+    /// The epoch of the later layout.
     pub epoch: u64,
-    /// [`Layout::hash`] of the later one.
+    /// [`Layout::hash`] of the later layout.
     pub hash: [u8; 16],
     pub parent_hash: [u8; 16],
     pub member_count: usize,
     /// Members that are new or changed.
     pub members: Vec<(NodeIndex, Member)>,
     pub acceptors: Vec<NodeIndex>,
-    /// All its buckets, if any differs.
+    /// All buckets of the later layout, if any of them changed.
     pub buckets: Option<BTreeMap<String, BucketProperties>>,
     /// Partitions whose slots differ, in ascending order.
     pub partitions: Vec<u32>,
@@ -55,18 +55,18 @@ pub struct Delta {
 /// A delta could not be applied. Nothing was changed; fetch the layout itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeltaError {
-    /// It applies to another layout than this one.
+    /// The delta is based on a different layout.
     From { epoch: u64 },
-    /// It names a member or partition that does not exist, or has not N slots for each partition.
+    /// The delta names a member or partition that does not exist, or does not have N slots for each partition.
     Place,
-    /// The result breaks a rule.
+    /// The result failed validation.
     Layout(LayoutError),
     /// The result is not the layout that the delta names.
     Hash,
 }
 
 impl Delta {
-    /// The difference from `old` to `new`; `None` where they differ in more than a delta can say.
+    /// The delta from `old` to `new`; `None` if a delta can't express their difference.
     pub fn between(old: &Layout, new: &Layout) -> Option<Self> {
         let alike = (old.cluster, old.generation, old.partition_bits, old.replicas)
             == (new.cluster, new.generation, new.partition_bits, new.replicas);

@@ -33,10 +33,9 @@ pub struct Fallbacks<'a, F> {
 }
 
 impl Layout {
-    /// The fallbacks of a partition, most preferred first: nodes that are `alive` and are not owners, none of them
-    /// twice. The first replaces the first owner that is unreachable, from the same zone where there is one, and so on;
-    /// after that they come from any zone. Bounded by [`FALLBACKS_MAX`], each walk by [`FALLBACK_STEPS_MAX`]; each
-    /// fallback is computed only when it is asked for.
+    /// The fallbacks of a partition, most preferred first: distinct nodes that are `alive` and are not owners. The
+    /// first replaces the first unreachable owner, from the same zone if possible, and so on; later ones come from any
+    /// zone. There are at most [`FALLBACKS_MAX`], each found lazily by a walk of at most [`FALLBACK_STEPS_MAX`] steps.
     pub fn fallbacks<F: Fn(NodeIndex) -> bool>(&self, partition: u32, alive: F) -> Fallbacks<'_, F> {
         let taken: Vec<NodeIndex> = self.owners(partition).collect();
         let away = taken.iter().rev().copied().filter(|&owner| !alive(owner)).collect();
@@ -77,8 +76,8 @@ impl<F: Fn(NodeIndex) -> bool> Iterator for Fallbacks<'_, F> {
     }
 }
 
-/// The stride of the walk from `partition`: odd, so that it meets every one of 2^n partitions; scattered by the
-/// finaliser of MurmurHash3, which clients in any language can repeat.
+/// The stride of the walk from `partition`. It is odd, so that the walk visits all 2^n partitions, and is scattered by
+/// the MurmurHash3 finalizer, which clients in any language can reproduce.
 fn stride(partition: u32) -> u32 {
     let mut hash = partition.wrapping_add(1);
     hash = (hash ^ (hash >> 16)).wrapping_mul(0x85eb_ca6b);

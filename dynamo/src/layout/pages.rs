@@ -8,8 +8,8 @@ use super::{Layout, codec::SLOT_BYTES, spans::SpanRun};
 /// hash.
 pub const PAGE_PARTITIONS: u32 = 4096;
 
-/// A page's slots pass through a buffer of this many slots on their way into the hash: large enough for the hash function
-/// to work on whole chunks, small enough for the stack.
+/// The size in slots of the buffer through which a page is hashed: large enough for the hash function to work on whole
+/// chunks, small enough for the stack.
 const HASH_BUFFER_SLOTS: usize = 1024;
 
 impl Layout {
@@ -39,7 +39,7 @@ impl Layout {
         head.into_iter().chain(inside)
     }
 
-    /// BLAKE3 over the slots of a page, each in big-endian order, cut to 16 bytes; `None` beyond the last page.
+    /// BLAKE3 over the slots of a page, each big-endian, truncated to 16 bytes; `None` beyond the last page.
     pub fn page_hash(&self, page: u32) -> Option<[u8; 16]> {
         let mut hasher = blake3::Hasher::new();
         let mut buffer = [0; HASH_BUFFER_SLOTS * SLOT_BYTES];
@@ -52,7 +52,7 @@ impl Layout {
         Some(truncated(&hasher.finalize()))
     }
 
-    /// BLAKE3 over [`Layout::encode`], cut to 16 bytes: two layouts with the same hash are the same layout.
+    /// BLAKE3 over [`Layout::encode`], truncated to 16 bytes: two layouts with the same hash are the same layout.
     pub fn hash(&self) -> [u8; 16] {
         truncated(&blake3::hash(&self.encode()))
     }

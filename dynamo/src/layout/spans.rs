@@ -14,7 +14,7 @@ pub const CONFIGURATIONS_MAX: usize = 4;
 /// The range of a partition's configurations that may be active, according to one layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {
-    /// The epoch of the layout that gave the partition the owners it has under this one.
+    /// The epoch of the layout that gave the partition its current owners.
     pub since: u64,
     /// The oldest configuration that may still be active: when the layout was decided, all before it were known to be
     /// retired.
@@ -39,15 +39,15 @@ impl Span {
     }
 }
 
-/// Neighbouring partitions with one span.
+/// A run of consecutive partitions with the same span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanRun {
-    /// The first of them; they end where the next run begins.
+    /// The run's first partition. It ends where the next run begins.
     pub first: u32,
     pub span: Span,
 }
 
-/// The spans of all partitions of a layout, in runs: the first layout of a ring has one.
+/// The run-length encoded spans of all partitions of a layout. A ring's first layout has a single run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spans(Vec<SpanRun>);
 
@@ -61,8 +61,8 @@ impl Spans {
         Self::uniform(Span::stable(epoch))
     }
 
-    /// Spans by runs, which must be in order; neighbours that are equal are joined. Nothing is checked: [`super::Layout::check`]
-    /// does that.
+    /// Builds the spans from runs, which must be in order, and merges adjacent runs that are equal. Validation is left
+    /// to [`super::Layout::check`].
     pub fn from_runs(runs: impl IntoIterator<Item = SpanRun>) -> Self {
         let mut joined: Vec<SpanRun> = Vec::new();
         for run in runs {

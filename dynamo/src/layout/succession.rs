@@ -10,10 +10,11 @@ use super::{
     spans::{Span, Spans},
 };
 
-/// Why a layout may not follow another. Nothing was changed; it must not be used.
+/// Why a layout is not a valid successor of another. Nothing was changed; the layout must not be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SuccessionError {
-    /// It is of another cluster or generation, its epoch is not the next one, or its parent is another layout.
+    /// The layout belongs to another cluster or generation, its epoch is not the next one, or it has a different
+    /// parent.
     Parent,
     /// It has fewer partitions.
     PartitionBits,
@@ -48,9 +49,9 @@ impl Layout {
         self.check_spans(old)
     }
 
-    /// The spans of this layout's partitions if it follows `old`: a partition whose set of owners changed has them
-    /// since this epoch. `is_settled` says of which partitions of `old` it is confirmed that only the newest
-    /// configuration is active.
+    /// The spans of this layout's partitions as the successor of `old`: a partition whose set of owners changed starts
+    /// a configuration at this epoch. `is_settled` reports whether a partition of `old` is confirmed to have only its
+    /// newest configuration active.
     pub(crate) fn spans_after(&self, old: &Self, is_settled: impl Fn(u32) -> bool) -> Spans {
         let doublings = self.partition_bits - old.partition_bits;
         Spans::from_partitions((0..self.partitions()).map(|partition| {
@@ -68,7 +69,8 @@ impl Layout {
         }
     }
 
-    /// Whether a partition has the owners that it, or the one it is a part of, has under `old`, in whatever order.
+    /// Whether a partition has the same owners, in any order, as it or the partition that it was split from has in
+    /// `old`.
     pub(crate) fn keeps_owners(&self, old: &Self, partition: u32) -> bool {
         let parent = partition >> (self.partition_bits - old.partition_bits);
         old.owners(parent).count() == self.owners(partition).count()

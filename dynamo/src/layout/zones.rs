@@ -50,7 +50,7 @@ impl Zones {
     }
 
     /// How many replicas of one partition a zone may hold: the smallest number with which all owners can be placed.
-    /// That is one while there are N zones; with fewer, the failure of a zone still takes as few replicas as possible.
+    /// That is one if there are at least N zones. With fewer, a zone failure still affects as few replicas as possible.
     pub(crate) fn limit(&self, replicas: u8) -> usize {
         let owners = self.owners(replicas);
         let places = |limit: usize| self.nodes.iter().map(|&nodes| limit.min(nodes as usize)).sum::<usize>();

@@ -20,31 +20,31 @@ pub const UNREADABLE_MAX: usize = 100_000;
 #[derive(Debug)]
 pub(super) struct Backlog {
     unreadable: BTreeMap<StoreKey, Unreadable>,
-    /// When each of them is to be tried; a record that is being rebuilt is not listed.
+    /// When the rebuild of each unreadable record is due. Rebuilds in progress are not listed.
     rebuilds: BTreeSet<(Tick, StoreKey)>,
-    /// When the last first attempt is due.
+    /// The latest time at which any record's first attempt is due.
     delayed_until: Tick,
     forgotten: u64,
     targets: BTreeMap<NodeId, Target>,
     /// When to check for hints again; `None` while a task does so.
     look_at: Option<Tick>,
-    /// How long after one search for hints the next is due.
+    /// The interval between checks for hints.
     looks_every_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Unreadable {
     failures: u32,
-    /// An operator accepts the loss of what only this record has.
+    /// Whether an operator accepts losing the data that only this record has.
     accepts_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Target {
     is_served: bool,
-    /// As of the last search.
+    /// The number of hints at the last check.
     objects: u64,
-    /// Some were refused, and none are sent before this time.
+    /// After some hints were refused, delivery backs off until this time.
     rests_until: Tick,
 }
 
@@ -65,7 +65,7 @@ impl Backlog {
         self.unreadable.len()
     }
 
-    /// How many more were found when the list was full.
+    /// The number of unreadable records that were not tracked because the list was full.
     pub(super) fn forgotten(&self) -> u64 {
         self.forgotten
     }
@@ -93,7 +93,8 @@ impl Backlog {
         self.rebuilds.first().map(|(due, _)| *due)
     }
 
-    /// A rebuild that is due and whether its loss is accepted, to be followed by [`Backlog::rebuilt`] or [`Backlog::rebuild_failed`].
+    /// A rebuild that is due and whether its loss is accepted, to be followed by [`Backlog::rebuilt`] or
+    /// [`Backlog::rebuild_failed`].
     pub(super) fn take_rebuild(&mut self, now: Tick) -> Option<(StoreKey, bool)> {
         self.next_rebuild().filter(|due| *due <= now)?;
         let (_, store_key) = self.rebuilds.pop_first()?;

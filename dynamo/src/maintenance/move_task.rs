@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) enum MoveTask {
-    /// A layout is fetched, or a row is created again.
+    /// Fetches a layout, or recreates a row.
     FetchLayout { view: View, epoch: u64, is_asked: bool },
     /// See [`CopyStep`].
     Copy(CopyStep),
@@ -36,7 +36,7 @@ impl MoveTask {
         Self::FetchLayout { view, epoch, is_asked: false }
     }
 
-    /// The partition, and the view that the step is to bring about.
+    /// The partition, and the view that the step is meant to establish.
     pub(super) fn view(&self) -> &View {
         match self {
             Self::FetchLayout { view, .. } => view,
@@ -56,7 +56,7 @@ impl MoveTask {
         }
     }
 
-    /// Continues it with the answers of its last round.
+    /// Advances the step with the answers of its last round.
     pub(super) fn next(
         &mut self,
         now: Tick,
@@ -86,7 +86,7 @@ impl MoveTask {
         }
     }
 
-    /// Bytes of records that these answers brought from others.
+    /// The bytes of records received from peers in these answers.
     pub(super) fn received(&self, answers: &[RoundAnswer]) -> u64 {
         let bytes = |answer: &RoundAnswer| match (self, answer) {
             (Self::Copy(_), RoundAnswer::Move(crate::peer::MoveAnswer::Range { records, .. })) => {

@@ -56,7 +56,7 @@ pub(super) struct Moves {
     retry_min_ms: u64,
     retry_max_ms: u64,
     confirm_after_ms: u64,
-    /// How many more steps may run in each lane; negative where a step has changed its lane since it was scheduled.
+    /// How many more steps may run from each queue. Negative if a step has changed queues since it was scheduled.
     free: [isize; LANES.len()],
     entries: BTreeMap<u32, Entry>,
     due: [BTreeSet<(Tick, u32)>; LANES.len()],

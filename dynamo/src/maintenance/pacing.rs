@@ -18,11 +18,11 @@ const LEGACY_WORK_PER_SECOND: u64 = 5 * WORK_PER_SECOND_MIN;
 /// Limits a peer's pause, which could otherwise stop a task for weeks.
 const PAUSE_MAX_MS: u64 = 60_000;
 
-/// Urgent tasks skip three quarters of each pause, up to this much, and so get up to four turns for each turn of a sync.
-/// Their work is charged in full, so the total rate stays the same.
+/// Urgent tasks skip three quarters of each pause, up to this much, and so get up to four turns for each turn of a
+/// sync. Their work is charged in full, so the total rate stays the same.
 const URGENT_LEAD_MAX_MS: u64 = 250;
 
-/// How long a round is evidence of the current load.
+/// How long a round counts toward the estimate of the current load.
 const RECENT_MS: u64 = 1_000;
 
 /// What a peer's reply says about its capacity.
@@ -38,7 +38,7 @@ pub enum Backpressure {
 pub(super) struct Pacer {
     limiter: Arc<RateLimiter>,
     legacy: RateLimiter,
-    /// The size with which new tasks start, and when it expires.
+    /// The round size with which new tasks start, and when that value expires.
     initial_size: (RoundSize, Tick),
     throttled_until: Tick,
 }

@@ -38,7 +38,7 @@ struct Meter {
     bytes: Rate,
 }
 
-/// How far a task has come.
+/// The progress of one task.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Position {
     records: u64,

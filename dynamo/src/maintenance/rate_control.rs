@@ -7,7 +7,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 /// The lowest limit, so that repair finishes even on an overloaded node: about 7,000 small records or 16 MB per second.
 pub const WORK_PER_SECOND_MIN: u64 = 16_000_000;
 
-/// No node is this fast, so a higher limit is lifted.
+/// No node is this fast, so a higher limit is treated as unlimited.
 const WORK_PER_SECOND_MAX: u64 = 256 * WORK_PER_SECOND_MIN;
 
 /// Less work than this does not affect latency.
@@ -16,11 +16,12 @@ const WORK_PER_SECOND_QUIET: u64 = WORK_PER_SECOND_MIN / 32;
 /// The baseline is the 80th percentile of this many samples: it ignores a rare burst, but covers regular ones.
 const BASELINE_SAMPLES: usize = 21;
 
-/// At the lowest limit, a slow sample adds this to a score and a good one subtracts 1. The score thus rises if more than
-/// a fifth are slow, which is also when the limit cannot recover.
+/// At the lowest limit, a slow sample adds this to a score and a good one subtracts 1. The score thus rises if more
+/// than a fifth are slow, which is also when the limit cannot recover.
 const SLOW_WEIGHT: u32 = 4;
 
-/// Above this score, the workload is assumed to have changed, and samples at the lowest limit count toward the baseline.
+/// Above this score, the workload is assumed to have changed, and samples at the lowest limit count toward the
+/// baseline.
 const SLOW_SCORE_MAX: u32 = 40 * SLOW_WEIGHT;
 
 /// After this many consecutive samples below half the baseline, further ones count toward it.
@@ -44,10 +45,11 @@ impl RateController {
         Self { target_us, limit: WORK_PER_SECOND_MAX, baseline_us: VecDeque::new(), slow_score: 0, fast_samples: 0 }
     }
 
-    /// Takes the p99 of an interval, or `None` if there were no clients, and the rate of work in it. Returns the new limit.
+    /// Takes the p99 of an interval, or `None` if there were no clients, and the rate of work in it. Returns the new
+    /// limit.
     pub fn adjust(&mut self, p99_us: Option<u64>, work_per_second: u64) -> Option<u64> {
         let limit = match p99_us {
-            // Not lifted at once, because stalled clients complete no requests either.
+            // The limit is not removed at once, because stalled clients complete no requests either.
             None => self.limit * 8,
             Some(p99_us) => self.with_clients(p99_us, work_per_second),
         };

@@ -15,13 +15,13 @@ use crate::{
 /// The cluster setting with the ceiling, in bytes per second and node.
 pub const SETTING_MAX_RATE: &str = "repair.max_rate";
 
-/// The debt that causes no pause. It absorbs the imprecision of timers.
+/// The burst allowance: debt up to this amount causes no pause. It absorbs the imprecision of timers.
 const BURST_MS: u64 = 10;
 
 /// The longest wait for the work of other tasks. Releases up to 0.3.0 do not pause, and must not starve those that do.
 const DEBT_MAX_MS: u64 = 5_000;
 
-/// A node's own tasks get at least one part in this many of the limit, whatever its peers use.
+/// A node's own tasks get at least the limit divided by this, however much its peers use.
 const OWN_SHARE_DIVISOR: u64 = 4;
 
 /// Shared by the threads of a node. It has no limit by default.

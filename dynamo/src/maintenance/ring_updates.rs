@@ -53,8 +53,8 @@ impl MaintenanceScheduler {
         self.moves.follow(&self.holdings, now);
     }
 
-    /// Ends tasks that the change of the ring made obsolete: about partitions that have other numbers, and steps
-    /// towards a view that is not wanted any more. What remains to be done is started anew under the new ring.
+    /// Cancels the tasks that a ring change has made obsolete: those for renumbered partitions, and steps toward a view
+    /// that is no longer the target. The remaining work restarts under the new ring.
     fn abandon(&mut self, now: Tick, holdings: &LocalPartitions, are_renumbered: bool) {
         let is_over = |work: &RunningTask| match &work.task {
             Task::Exchange(_) | Task::Rebuild(_) | Task::Learn { .. } => are_renumbered,
@@ -84,7 +84,7 @@ impl MaintenanceScheduler {
         }
     }
 
-    /// Takes the views that answers report, of rows here and of peers.
+    /// Records the views reported in answers, both of local rows and of peers.
     pub(super) fn learn(&mut self, now: Tick, answers: &[RoundAnswer]) {
         for answer in answers {
             match answer {

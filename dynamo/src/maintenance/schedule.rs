@@ -23,7 +23,8 @@ impl Schedule {
         schedule
     }
 
-    /// Follows a change of the ring. The first turns of partitions that are new here are spread evenly over one period.
+    /// Applies a ring change. The first syncs of partitions that are new to this node are spread evenly over one
+    /// period.
     pub(super) fn follow(&mut self, holdings: &LocalPartitions, now: Tick) {
         if self.every_ms == 0 {
             return;
@@ -36,7 +37,7 @@ impl Schedule {
         }
     }
 
-    /// When the next sync can begin, as far as it depends on time.
+    /// The earliest time at which the next sync can begin.
     pub(super) fn next_due(&self, sync_peers: &SyncPeers) -> Option<Tick> {
         let turn = self.due.first().map(|(due, _)| *due);
         [turn, sync_peers.next_request()].into_iter().flatten().min()
@@ -56,7 +57,7 @@ impl Schedule {
                 self.due.insert((now.after(self.every_ms), partition));
                 return Some((partition, peer, is_new));
             }
-            // No owner can be synced with: try again soon.
+            // No owner is available to sync with, so retry soon.
             self.due.insert((now.after(self.retry_ms.clamp(1, self.every_ms)), partition));
         }
         None

@@ -25,7 +25,7 @@ pub(super) struct SyncPeers {
     nodes: BTreeMap<NodeIndex, SyncPeer>,
     /// The partitions that are being synced, and since when.
     busy: BTreeMap<u32, Tick>,
-    /// Until then, catching up does not wait for hinted handoff: the node is empty, so its ring is probably new.
+    /// Until this time, catch-up syncs do not wait for hinted handoff: the node is empty, so its ring is probably new.
     hurries_until: Tick,
     random: Random,
 }
@@ -36,13 +36,13 @@ struct SyncPeer {
     is_away: bool,
     failures: u32,
     rests_until: Tick,
-    /// It came back: the partitions shared with it are synced at this time.
+    /// Set when the peer has come back: the time at which to sync the partitions shared with it.
     returned_at: Option<Tick>,
     /// The partitions that both nodes have to keep in sync.
     shared: BTreeSet<u32>,
     /// Of these, the ones that are to be synced as soon as possible.
     requested: BTreeSet<u32>,
-    /// By partition: when the last sync began that has finished.
+    /// By partition: the start time of the last completed sync.
     synced: BTreeMap<u32, Tick>,
 }
 
@@ -58,8 +58,8 @@ impl SyncPeers {
         peers
     }
 
-    /// Follows a change of the ring. What is known of a node is kept, unless its index was given to another one;
-    /// requested syncs are dropped if partitions have other numbers.
+    /// Applies a ring change. A peer's state is kept, unless its index was given to another node. Requested syncs are
+    /// dropped if the partitions were renumbered.
     pub(super) fn follow(&mut self, holdings: &LocalPartitions, are_renumbered: bool) {
         let members = (0..).map(NodeIndex).zip(&holdings.layout().members);
         for (node, member) in members.filter(|(node, _)| Some(*node) != holdings.me()) {
@@ -87,7 +87,7 @@ impl SyncPeers {
         }
     }
 
-    /// Follows a change of one partition: of its owners, or of which of them have a complete copy.
+    /// Applies a change to one partition's owners, or to which of them have a complete copy.
     pub(super) fn follow_partition(&mut self, holdings: &LocalPartitions, partition: u32) {
         for peer in self.nodes.values_mut() {
             peer.shared.remove(&partition);
@@ -151,8 +151,8 @@ impl SyncPeers {
         self.nodes.get_mut(&node).is_some_and(|peer| peer.request(partition))
     }
 
-    /// Requests the syncs with a node that are missing since a time, and returns how many requests are new. `None` if no
-    /// sync is missing.
+    /// Requests the syncs with a node that are missing since a time, and returns how many requests are new. `None` if
+    /// no sync is missing.
     pub(super) fn catch_up(&mut self, now: Tick, node: NodeIndex, since: Tick) -> Option<usize> {
         let SyncPeer { shared, requested, synced, .. } = self.nodes.get_mut(&node)?;
         let mut missing = shared.iter().filter(|at| synced.get(at).is_none_or(|began| *began <= since)).peekable();

@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) enum Task {
-    /// Finding the nodes for which hints are kept.
+    /// Finding the nodes for which this node has hints.
     Survey,
     /// See [`Exchange`].
     Exchange(Exchange),
@@ -27,7 +27,7 @@ pub(super) enum Task {
     Rebuild(Rebuild),
     /// A step of a partition's move.
     Move(MoveTask),
-    /// Having the row here adopt a view that a peer reported.
+    /// Updating the local row to a view that a peer reported.
     Learn { view: View, is_asked: bool },
     /// Fetching a layout.
     FetchLayout { epoch: u64, is_asked: bool },
@@ -42,11 +42,11 @@ pub(super) struct RunningTask {
 
 #[derive(Debug)]
 enum Waits {
-    /// It can continue, with these answers.
+    /// The task can continue with these answers.
     Ready(Vec<RoundAnswer>),
-    /// It waits until this time, and then continues with these answers.
+    /// The task is paused until this time, and then continues with these answers.
     Until(Tick, Vec<RoundAnswer>),
-    /// It waits for the answers of a round.
+    /// The task is waiting for the answers of a round.
     For { round: u64, answers: Vec<Option<RoundAnswer>>, missing: usize, deadline: Tick },
 }
 
@@ -62,7 +62,7 @@ impl RunningTask {
         Self { task, pace, waits: Waits::Ready(Vec::new()) }
     }
 
-    /// When it continues even without an answer.
+    /// When the task continues even without an answer.
     pub(super) fn deadline(&self) -> Option<Tick> {
         match self.waits {
             Waits::Ready(_) => None,
@@ -80,7 +80,7 @@ impl RunningTask {
         self.waits = Waits::Until(until, answers);
     }
 
-    /// Takes one answer, at most one for each request; `true` if it was the last.
+    /// Records an answer, at most one per request. Returns `true` if that completes the round.
     pub(super) fn put(&mut self, at: usize, answer: RoundAnswer) -> bool {
         let Waits::For { answers, missing, .. } = &mut self.waits else { return false };
         match answers.get_mut(at) {

@@ -36,8 +36,8 @@ fn next(me: u16, [before, after]: [&[u16]; 2], removed: &[u16], view: View) -> R
     next_step(&LocalPartitions::new(Some(NodeIndex(me)), ring, vec![PartitionStatus::new(view)]), 0)
 }
 
-/// What node 3 has to do, which was complete before these nodes were force-removed, while the partition could not be
-/// moved again.
+/// The next step of node 3, which was complete before these nodes were force-removed at a time when the partition could
+/// not be moved again.
 fn next_of_complete([before, after]: [&[u16]; 2], removed: &[u16]) -> RebalanceStep {
     let first = one_partition(1, None, before, &[], Span { since: 1, oldest: 1 });
     let second = one_partition(2, Some(&first), after, &[], Span { since: 2, oldest: 1 });
@@ -56,7 +56,7 @@ fn a_new_owner_does_not_wait_for_a_copy_that_nobody_is_left_to_give() {
 }
 
 /// Two of three owners were replaced, and the new ones were force-removed before they could be replaced in turn. The
-/// remaining owner answers alone from then on, and the two from before have what it lacks.
+/// remaining owner then forms a quorum alone, and the two former owners have writes that it lacks.
 #[test]
 fn an_owner_from_before_that_will_answer_alone_becomes_complete_first() {
     let alone = next(0, [&[0, 1, 2], &[0, 3, 4]], &[3, 4], view(1, 2));
@@ -68,8 +68,8 @@ fn an_owner_from_before_that_will_answer_alone_becomes_complete_first() {
     );
 }
 
-/// A complete owner has what was acknowledged before. What came after is at majorities, of which two of three nodes were
-/// force-removed: new owners, or old ones, after which the third has taken writes alone.
+/// A complete owner has all writes acknowledged before it became complete. Later writes are on majorities, but two of
+/// three nodes were force-removed: either new owners, or old ones, after which the third has accepted writes alone.
 #[test]
 fn an_owner_that_was_complete_before_a_majority_was_force_removed_becomes_complete_again() {
     for (after, removed) in [([2, 3, 4], [2, 4]), ([0, 3, 4], [1, 2])] {

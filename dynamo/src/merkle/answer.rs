@@ -17,8 +17,8 @@ pub const KEYS_MAX: u32 = 1_000;
 /// The range that [`Bug::SkipTreeBucket`] omits.
 const SKIPPED: usize = 0x5a;
 
-/// Represents the digest of an unreadable record. The record must be listed: otherwise a peer that compares the
-/// listings would take it for absent, and conclude that it has everything that this replica has.
+/// The placeholder digest of an unreadable record. The record must be listed: otherwise a peer that compares the
+/// listings would treat it as absent, and conclude that it has all of this replica's data.
 pub const UNREADABLE: u128 = 0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,8 +40,8 @@ pub fn check(row: Option<&PartitionRow>, question: &TreeRequest) -> Result<(), R
     check_read(row, &path.first_key(), view)
 }
 
-/// Answers a query about a range from a listing of its keys. For sums the listing must be complete; for keys it must
-/// have been made for as many as were asked for, and at most [`KEYS_MAX`].
+/// Answers a query about a range from a listing of its keys. For sums, the listing must be complete. For keys, it must
+/// have been made with the requested limit, capped at [`KEYS_MAX`].
 pub fn answer_of(path: &TreePath, ask: TreeQuery, mut listing: Listing) -> TreeAnswer {
     let add = |sum: &mut TreeSum, key: &StoreKey, digest: u128| {
         sum.count += 1;

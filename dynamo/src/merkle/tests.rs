@@ -41,7 +41,7 @@ impl TreeModel {
             Some(digest) => self.map.insert(key, digest),
             None => self.map.remove(&key),
         };
-        // An unreadable record counts all the same.
+        // An unreadable record still counts.
         let is_known = is_known || before.is_none();
         let change = if is_known { Change::of(&key, before, digest) } else { Change::of_unknown(&key, digest) };
         self.log.push(change);

@@ -14,7 +14,7 @@ pub(super) struct Claimant {
     /// Its weight, at least 1 and below 2^48: at most 65,535 nodes of 32 bits each.
     pub weight: u64,
     pub cap: u32,
-    /// What it holds already. Among equal claims to a last slot, the party that holds it keeps it.
+    /// The number of slots that it already holds. In a tie for the last slot, the current holder keeps it.
     pub held: u32,
 }
 

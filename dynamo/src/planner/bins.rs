@@ -44,12 +44,12 @@ impl Bins {
     }
 }
 
-/// The bins below their targets, by group, the emptiest in proportion first, give or take a random part of a slot: so
-/// it is not always the same bins that meet in a partition.
+/// The bins that are below their targets, by group, relatively emptiest first. A random fraction of a slot is added as
+/// jitter, so that the same bins do not always share partitions.
 pub(super) struct Open {
     heaps: Vec<BinaryHeap<(u64, u16)>>,
     bins: usize,
-    /// Bins that did not fit, until a search is over. A field, so that it is allocated once.
+    /// Bins that did not fit, set aside until the search ends. It is a field so that it is allocated only once.
     aside: Vec<(u64, u16)>,
 }
 
@@ -76,7 +76,7 @@ impl Open {
         }
     }
 
-    /// Takes the emptiest bin of the group that `fits`. A partition holds few bins, so few are tried in vain.
+    /// Takes the emptiest bin of the group that `fits`. A partition uses few bins, so few candidates are rejected.
     pub(super) fn take(&mut self, group: u16, fits: impl Fn(u16) -> bool) -> Option<u16> {
         let heap = self.heaps.get_mut(usize::from(group))?;
         let mut found = None;

@@ -19,8 +19,8 @@ impl Placement<'_> {
         }
     }
 
-    /// The bins of a shortest chain: each but the last holds a slot in a partition that the next bin may still take one
-    /// of. Breadth first, from all bins above their targets at once.
+    /// Finds a shortest chain of bins, in which each but the last holds a slot of a partition that the next bin can
+    /// still take. It searches breadth-first, from all bins above their targets at once.
     fn shortest_path(&self) -> Option<Vec<u16>> {
         let mut frontier: Vec<bool> = self.bins.numbers().map(|bin| self.bins.is_above(bin)).collect();
         let mut unreached = vec![Vec::new(); self.bins.groups()];
@@ -52,10 +52,10 @@ impl Placement<'_> {
         None
     }
 
-    /// Passes as many slots along `path` as its ends want and its links carry, at least one.
+    /// Moves as many slots along `path` as its end bins need and its links allow, and at least one.
     ///
-    /// Two links never meet in one partition: the path would have a shortcut there and not be a shortest one. So all slots
-    /// can be found first and moved afterwards.
+    /// Two links never share a partition, or the path would have a shortcut and not be a shortest one. So all slots can
+    /// be found first and moved afterward.
     fn pass_along(&mut self, path: &[u16]) {
         let (givers, receivers) = (&path[..path.len() - 1], &path[1..]);
         let mut links: Vec<Vec<usize>> = vec![Vec::new(); givers.len()];
@@ -79,7 +79,7 @@ impl Placement<'_> {
     }
 }
 
-/// The path that `from` leads back along, first bin first.
+/// Reconstructs the path from the predecessor links in `from`, first bin first.
 fn backtrack(from: &[u16], last: u16) -> Vec<u16> {
     let mut path = vec![last];
     while let Some(&bin) = path.last().filter(|&&bin| from[usize::from(bin)] != NONE) {

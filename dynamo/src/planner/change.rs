@@ -10,14 +10,14 @@ use crate::{
     staging::{Change, StagedChanges, StagingError},
 };
 
-/// Plans the layout that has the staged changes. `proven` as in [`Desired::progress`].
+/// Plans the layout that applies the staged changes. For `proven`, see [`Desired::progress`].
 ///
 /// Partitions whose owners were force-removed while they could not be moved are moved by the next plan that can, even
 /// if no change is staged.
 ///
-/// `past` may be the newest layout alone. With the whole ring, an abort ([`crate::staging::changes_to_revert`]) takes
-/// partitions back to the very owners that they come from, and it is known which ones have been moved too often to be
-/// moved again; without it, more changes may be refused.
+/// `past` may be the newest layout alone, but more changes may then be refused. With the whole ring, an abort
+/// ([`crate::staging::changes_to_revert`]) returns partitions to their exact previous owners, and the planner knows
+/// which partitions have too many unfinished moves to be moved again.
 pub fn plan_change<'a>(
     past: impl Into<RingHistory<'a>>,
     staged: &StagedChanges,
@@ -44,11 +44,11 @@ pub fn plan_staged(
     Ok(plan)
 }
 
-/// The hash that names the plan by which `layout` follows `old`: the one it would have if no partition were moving and
-/// every leaving node had left.
+/// The hash that identifies the plan from `old` to `layout`. It is computed as if no partition were moving and every
+/// leaving node had left.
 ///
-/// During a rebalance, partitions become stable and nodes finish leaving between the moment a plan is shown and the
-/// moment it is committed. That is no part of what an operator wants, so it is no part of the name either.
+/// During a rebalance, partitions become stable and nodes finish leaving between the review of a plan and its commit.
+/// That progress is not part of the operator's intent, so it must not change the hash.
 pub fn plan_hash(old: &Layout, layout: &Layout) -> [u8; 16] {
     let mut named = layout.clone();
     named.spans = layout.spans_after(old, |_| true);

@@ -21,11 +21,11 @@ use crate::layout::{Layout, MemberState, NodeIndex, SLOT_EMPTY, spans::CONFIGURA
 enum MoveDecision {
     Move,
     Stay,
-    /// Neither: there is no plan.
+    /// The partition can neither move nor stay, so the plan is refused.
     Refuse,
 }
 
-/// Leaves partitions that have been moved too often to their present owners.
+/// Keeps the current owners of partitions that have too many unfinished moves.
 pub(super) fn keep(
     past: &RingHistory<'_>,
     desired: &Desired,

@@ -18,11 +18,11 @@ use crate::{
     random::Random,
 };
 
-/// How many slots every zone and every node is to hold.
+/// The target number of slots for each zone and each node.
 pub(super) struct Targets {
     pub zones: Vec<u32>,
     pub nodes: Vec<u32>,
-    /// By node, in fractions: the best that the rule about zones allows.
+    /// By node: the exact fractional share, the best that the zone constraint allows.
     pub ideal: Vec<f64>,
     /// The most slots of a partition that a zone may hold, by zone.
     pub zone_limit: Vec<u8>,
@@ -78,9 +78,9 @@ pub(super) struct Draft<'a> {
     layout: &'a Layout,
     owners: usize,
     order: Vec<u32>,
-    /// The zone of each slot, [`NONE`] while it is open.
+    /// The zone of each slot, or [`NONE`] while it is unassigned.
     slot_zones: Vec<u16>,
-    /// The node of each slot, [`NONE`] while it is open.
+    /// The node of each slot, or [`NONE`] while it is unassigned.
     slot_nodes: Vec<u16>,
     zones: Bins,
     nodes: Bins,
@@ -122,9 +122,9 @@ impl<'a> Draft<'a> {
 
     /// Places every slot, and returns the slots of the layout.
     ///
-    /// Where there are N zones, every node gets exactly its target: inside a zone nothing stands in the way. With fewer, a
-    /// node can only be in partitions which its zone is in, and after a drastic change to very uneven weights some nodes may
-    /// miss their targets by a few per cent of the partitions; the summary shows it.
+    /// Where there are N zones, every node gets exactly its target: inside a zone nothing stands in the way. With
+    /// fewer, a node can only be in partitions which its zone is in, and after a drastic change to very uneven weights
+    /// some nodes may miss their targets by a few per cent of the partitions; the summary shows it.
     pub(super) fn settle(mut self, inherited: &InheritedSlots<'_>) -> Vec<u16> {
         Placement {
             owners: self.owners,
@@ -150,8 +150,8 @@ impl<'a> Draft<'a> {
         self.into_slots()
     }
 
-    /// Copies the old owners that may stay, in their order. The other slots stay open, without a zone: whether a leaving
-    /// node's slot is filled from its own zone again is for the zones' targets to say.
+    /// Copies the old owners that may stay, in their order. The other slots stay open, without a zone: whether a
+    /// leaving node's slot is filled from its own zone again is for the zones' targets to say.
     fn keep(&mut self, inherited: &InheritedSlots<'_>) {
         let mut kept = Vec::new();
         for at in 0..self.order.len() {

@@ -21,8 +21,8 @@ impl<'a> RingHistory<'a> {
         self.newest
     }
 
-    /// A layout before the newest that has the nodes, weights and zones of the next one, and as many replicas: going
-    /// back to it returns every partition to the owners that it comes from. Only while partitions still move; later,
+    /// Finds an earlier layout with the same nodes, weights, zones and replication factor as `next`. Reverting to it
+    /// returns every partition to its previous owners. This applies only while partitions are still moving; afterward,
     /// former owners have deleted their copies.
     pub(super) fn returns_to(&self, next: &Layout) -> Option<&'a Layout> {
         if self.newest.spans.are_stable() {
@@ -38,9 +38,9 @@ impl<'a> RingHistory<'a> {
         latest.filter(|layout| layout.epoch < self.newest.epoch)
     }
 
-    /// The owners of the configurations of a partition of the newest layout that may be active, the newest first, when
-    /// all before `oldest` are retired. Where layouts are missing, the last item is an error with the largest number of
-    /// further ones.
+    /// The owners of each possibly active configuration of a partition of the newest layout, newest first, given that
+    /// all before `oldest` are retired. If layouts are missing, the last item is an error with an upper bound on the
+    /// number of further configurations.
     pub(super) fn configurations(
         &self,
         partition: u32,
@@ -67,7 +67,7 @@ impl<'a> RingHistory<'a> {
         if proven.is_stable(partition) { span.since } else { span.oldest }
     }
 
-    /// The members that belong to a configuration that may be active; `None` where layouts are missing to know them.
+    /// The members of any configuration that may be active; `None` if the layouts needed to determine them are missing.
     pub(super) fn owners(&self, proven: &RebalanceProgress) -> Option<BTreeSet<NodeIndex>> {
         let mut owners: BTreeSet<NodeIndex> = self.newest.slots.iter().map(|slot| NodeIndex(*slot)).collect();
         let partitions = 0..self.newest.partitions();
@@ -80,7 +80,7 @@ impl<'a> RingHistory<'a> {
     }
 }
 
-/// What decides which node owns what: the indexes, identities, weights and zones of the active nodes.
+/// The inputs that determine ownership: the indexes, IDs, weights and zones of the active nodes.
 fn active(layout: &Layout) -> impl Iterator<Item = (usize, NodeId, u32, &str)> {
     let active = layout.members.iter().enumerate().filter(|(_, member)| member.state == MemberState::Active);
     active.map(|(at, member)| (at, member.id, member.weight, member.zone.as_str()))

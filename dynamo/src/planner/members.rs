@@ -21,7 +21,7 @@ use crate::{
     layout::{Layout, Member, MemberState, NodeIndex, SLOT_EMPTY},
 };
 
-/// The members of the next layout by index. `desired` has no identity twice.
+/// The members of the next layout, by index. `desired` must not contain a node ID twice.
 pub(super) fn arrange(past: Option<&RingHistory<'_>>, desired: &Desired) -> Vec<Member> {
     let before = past.map_or(&[][..], |past| &past.newest().members);
     let needed = past.and_then(|past| past.owners(&desired.progress));
@@ -52,7 +52,7 @@ fn is_active(member: &Member) -> bool {
     member.state == MemberState::Active
 }
 
-/// A member in the next layout, given what is wanted of it; `desired` is `None` for one that is to leave.
+/// A member's entry in the next layout, given its desired state. `desired` is `None` for a member that is to leave.
 fn succeed(member: &Member, desired: Option<&Member>, may_go: bool) -> Member {
     let wanted = desired.map_or(MemberState::Leaving, |desired| desired.state);
     let state = match (member.state, wanted) {
@@ -70,12 +70,12 @@ fn succeed(member: &Member, desired: Option<&Member>, may_go: bool) -> Member {
     Member { state, ..desired.unwrap_or(member).clone() }
 }
 
-/// The slots of the old layout in the terms of the new one.
+/// The slots of the old layout, mapped to the new layout.
 pub(super) struct InheritedSlots<'a> {
     old: Option<&'a Layout>,
     /// The layout whose slots are kept as far as possible: the old one, or an earlier one that the change returns to.
     base: Option<&'a Layout>,
-    /// By index: the node that takes over the slots of the node there; itself, unless it is replaced.
+    /// By node index: the node that inherits that node's slots. This is the node itself, unless it is replaced.
     heirs: Vec<u16>,
     partition_bits: u8,
 }

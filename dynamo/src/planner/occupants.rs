@@ -35,7 +35,7 @@ impl<'a> Occupants<'a> {
         node == NONE || self.nodes.is_above(node)
     }
 
-    /// Whether a node of the zone waits that has no slot among `owners`, the slots of a partition.
+    /// Whether the zone has a waiting node that holds none of `owners`, the slots of one partition.
     pub(super) fn is_awaited(&self, zone: u16, owners: core::ops::Range<usize>) -> bool {
         let owners = &self.slots[owners];
         self.waiting[usize::from(zone)].iter().any(|node| !owners.contains(node))

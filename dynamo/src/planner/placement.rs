@@ -16,7 +16,7 @@ use crate::random::Random;
 
 /// The state of one level of placement.
 pub(super) struct Placement<'a> {
-    /// Slots of a partition.
+    /// The number of slots per partition.
     pub owners: usize,
     pub order: &'a [u32],
     /// The group of each slot; empty when all are of group 0.
@@ -29,28 +29,28 @@ pub(super) struct Placement<'a> {
     pub random: &'a mut Random,
 }
 
-/// Which bins may be given one more slot of a partition, from the best to the least good.
+/// Which bins may take another slot of a partition, from most to least preferred.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd)]
 enum Eligibility {
-    /// Those that have none of its slots yet: replicas spread as wide as they can.
+    /// Bins that have none of the partition's slots yet, so that replicas spread as widely as possible.
     Apart,
     /// Also those below their limit that have a node waiting which is not yet an owner. Without one, a node would have
     /// to give up another slot.
     Awaited,
-    /// All that are below their limit.
+    /// All bins that are below their limit.
     Room,
 }
 
 impl Placement<'_> {
-    /// Brings every bin to its target, as far as partitions allow; the cheapest ways first.
+    /// Brings every bin to its target as far as the partitions allow, trying the cheapest methods first.
     pub(super) fn settle(mut self) {
         self.fill();
         self.shift();
         self.chain();
     }
 
-    /// Gives every empty slot a bin: one below its target, or where none fits the one least above, which the next steps
-    /// relieve again.
+    /// Assigns every empty slot to a bin that is below its target. If none fits, it takes the bin that is least above
+    /// its target, and the later steps correct the excess.
     fn fill(&mut self) {
         let mut open = Open::new(self.bins, self.random);
         for &partition in self.order {
@@ -95,8 +95,8 @@ impl Placement<'_> {
         }
     }
 
-    /// Takes from `open` the emptiest bin of the group that may be given a slot of the partition, in the best way there is
-    /// up to `worst`.
+    /// Takes from `open` the emptiest bin of the group that may be given a slot of the partition, in the best way there
+    /// is up to `worst`.
     fn receiver(&self, open: &mut Open, group: u16, partition: u32, worst: Eligibility) -> Option<u16> {
         let ways =
             [Eligibility::Apart, Eligibility::Awaited, Eligibility::Room].into_iter().filter(|&way| way <= worst);

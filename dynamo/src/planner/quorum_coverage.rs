@@ -14,14 +14,14 @@ use crate::{
     rebalance_progress::RebalanceProgress,
 };
 
-/// Partitions, as the next layout divides them, where operations at `quorum` fail as long as the silent nodes do not
-/// answer.
+/// The number of partitions, counted in the next layout, where operations at `quorum` fail while the silent nodes are
+/// unresponsive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UnavailablePartitions {
     /// Before the change.
     pub now: u32,
-    /// At some time during the change, or after it. A partition that is unavailable before and made available by the
-    /// change (its silent owners are force-removed) is none of these.
+    /// At some point during or after the change. This excludes a partition that the change makes available by
+    /// force-removing its silent owners.
     pub on_the_way: u32,
 }
 
@@ -49,14 +49,14 @@ pub fn unavailable<'a>(
     unavailable
 }
 
-/// How many partitions of a layout lack owners that answer, in any configuration that may be active.
+/// How many partitions of a layout lack responsive owners, in any configuration that may be active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuorumCoverage {
     /// Partitions without a majority: operations at `quorum` fail there.
     pub unavailable: u32,
-    /// Those of them without any owner that answers.
+    /// The unavailable partitions that have no responsive owner at all.
     pub deserted: u32,
-    /// Partitions that have a majority, and none when one more owner fails.
+    /// Partitions that would lose their majority if one more owner failed.
     pub bare: u32,
 }
 

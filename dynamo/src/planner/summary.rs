@@ -14,19 +14,19 @@ use crate::{
 pub struct Summary {
     /// Slots that are filled in the new layout.
     pub slots: u64,
-    /// Slots whose node was no owner of the partition before: their data must be copied.
+    /// Slots whose node did not own the partition before, so their data must be copied.
     pub moved: u64,
-    /// The slots that nodes lack of what they will hold: no plan can move fewer to reach the same loads. The rule about zones
-    /// may ask for more, by up to a half where a change brings a zone into nearly every partition.
+    /// The total number of slots that nodes must gain: no plan can reach the same loads with fewer moves. The zone
+    /// constraint may require up to 50 % more, if a change adds a zone to nearly every partition.
     pub moved_lower_bound: u64,
     /// How even the loads would be if nothing moved; `None` for a first layout.
     pub balance_before: Option<Balance>,
     pub balance: Balance,
-    /// How even the loads will be against shares by weight alone. The difference to `balance` is the price of keeping
-    /// the replicas of a partition in different zones although the zones are not equally large.
+    /// How even the loads will be, relative to shares by weight alone. The difference from `balance` is the cost of
+    /// keeping a partition's replicas in different zones when the zones differ in size.
     pub balance_by_weight: Balance,
-    /// Partitions of which so many old owners are force-removed that they may have been a majority: what was written at
-    /// `quorum` may be lost there. With half of an even number removed it is not: every majority had one of the others.
+    /// Partitions whose force-removed old owners may have been a majority, so that writes at `quorum` may be lost.
+    /// Removing exactly half of an even number is safe, because every majority included one of the others.
     pub below_quorum: u32,
     /// Partitions of which all old owners are force-removed: their data is lost unless a backup has it.
     pub orphaned: u32,
@@ -51,9 +51,9 @@ pub struct NodeSummary {
     pub partitions: u32,
     /// Partitions among them that it will coordinate by default.
     pub coordinated: u32,
-    /// Slots it must be sent.
+    /// Slots whose data must be streamed to it.
     pub gained: u32,
-    /// The number of slots that would be its exact share under the rule about zones.
+    /// Its exact share of the slots under the zone constraint.
     pub ideal: f64,
     /// The number of slots that would be its exact share by weight alone.
     pub by_weight: f64,

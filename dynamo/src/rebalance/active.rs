@@ -15,13 +15,13 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActiveConfigurations {
     pub view: View,
-    /// Their owners, the oldest configuration first, without force-removed ones; never empty.
+    /// The owners of each configuration, oldest first, without force-removed nodes. Never empty.
     sets: Vec<OwnerSet>,
     /// In the same order: how many owners were force-removed.
     lost: Vec<usize>,
-    /// All owners under any of them, force-removed ones included.
+    /// The owners of all configurations, including force-removed nodes.
     owners: Vec<NodeIndex>,
-    /// They do not all have the same number of owners, force-removed ones included.
+    /// Whether the configurations differ in their number of owners, including force-removed nodes.
     is_resized: bool,
     /// The epoch of the newest layout on this node.
     pub(super) epoch: u64,
@@ -30,7 +30,7 @@ pub struct ActiveConfigurations {
 }
 
 impl ActiveConfigurations {
-    /// The configurations that a view calls active; or the layout that is missing to know them.
+    /// The configurations that are active under a view. Fails if a layout needed to determine them is missing.
     pub fn new(holdings: &LocalPartitions, view: View) -> Result<Self, MissingLayout> {
         let mut sets = holdings.configurations(&view)?;
         let is_resized = sets.windows(2).any(|pair| pair[0].owners.len() != pair[1].owners.len());
@@ -62,12 +62,12 @@ impl ActiveConfigurations {
         self.sets.split_last().map_or(&[], |(_, older)| older)
     }
 
-    /// Whether a node is an owner under any of them, force-removed or not.
+    /// Whether a node is an owner in any configuration, even if it was force-removed.
     pub fn includes(&self, node: NodeIndex) -> bool {
         self.owners.contains(&node)
     }
 
-    /// The owners under all of them, each once.
+    /// The owners of all configurations, without duplicates.
     pub fn members(&self) -> Vec<NodeIndex> {
         let mut members: Vec<NodeIndex> = self.sets.iter().flat_map(|set| &set.owners).copied().collect();
         members.sort_unstable();

@@ -52,12 +52,12 @@ pub struct CopyStep {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Records here, those of earlier attempts included.
+    /// The number of local records, including those from earlier attempts.
     pub records: u64,
-    /// About how many the source has; 0 while that is unknown.
+    /// The approximate number of records at the source; 0 while unknown.
     pub records_total: u64,
     pub bytes: u64,
-    /// Records here that can't be verified: they must be rebuilt.
+    /// Local records that failed verification and must be rebuilt.
     pub corrupt: Vec<StoreKey>,
 }
 
@@ -65,9 +65,9 @@ pub struct Report {
 enum Phase {
     /// No request is outstanding.
     Idle,
-    /// The sources are asked which of them have the partition.
+    /// Asking the sources which of them have the partition.
     Locating,
-    /// These are being merged, and the next page is fetched.
+    /// Merging these records while fetching the next page.
     Moving { merging: Vec<(StoreKey, Bytes)>, remarks: bool, fetches: bool },
     /// The store is full; records wait in memory.
     Full,
@@ -76,7 +76,7 @@ enum Phase {
 }
 
 impl CopyStep {
-    /// A copy of a partition that continues where this node's row says, from any of these sources.
+    /// Starts a copy from any of these sources, resuming at the position stored in this node's row.
     pub fn new(active: ActiveConfigurations, row: &PartitionStatus, sources: Vec<NodeIndex>) -> Self {
         Self {
             active,
@@ -202,7 +202,7 @@ impl CopyStep {
                 // The store rejects this record as invalid; the sync after the view fence asks for it again.
                 MergeResult::Refused => {}
                 MergeResult::Full => left.push((store_key, record)),
-                // The row's view may have changed; the next attempt goes on here.
+                // The row's view may have changed. The next attempt resumes from here.
                 MergeResult::Failed => return self.fail(MoveError::Changed),
             }
             if left.is_empty() {

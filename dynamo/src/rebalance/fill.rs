@@ -28,16 +28,16 @@ use crate::{
 pub struct FillStep {
     me: NodeIndex,
     pub(crate) active: ActiveConfigurations,
-    /// The view of this node's row when it began.
+    /// The view in this node's row when the attempt began.
     row: View,
     confirm_after_ms: u64,
     fenced: Vec<NodeIndex>,
     /// The highest clock of their floors, unless this node's is as high.
     floor_clock: Option<u64>,
     merged: Vec<NodeIndex>,
-    /// Nodes that could not be read from in full.
+    /// Nodes that could not be read completely.
     failed: Vec<NodeIndex>,
-    /// Of these, the nodes that have records which they can't verify.
+    /// The failed nodes that have corrupt records.
     unreadable: Vec<NodeIndex>,
     phase: Phase,
     pub(crate) report: Report,
@@ -48,16 +48,16 @@ pub struct FillStep {
 pub struct Report {
     pub records: u64,
     pub bytes: u64,
-    /// Records here that can't be verified: they must be rebuilt.
+    /// Local records that failed verification and must be rebuilt.
     pub corrupt: Vec<StoreKey>,
 }
 
 #[derive(Debug)]
 enum Phase {
     Idle,
-    /// This node and these were asked to store the view with the newest configuration.
+    /// This node and the listed nodes were asked to store the view with the newest configuration.
     ViewFencing(Vec<NodeIndex>),
-    /// The records of one of them are being merged.
+    /// Merging the records of one of the fenced nodes.
     Syncing(Box<Exchange>),
     RaisingFloor,
     /// The row is being marked as FULL.

@@ -21,18 +21,19 @@ use crate::{
     tick::Tick,
 };
 
-/// Records deleted in one transaction: a few milliseconds of the store's writer, for which clients wait too.
+/// The maximum number of records deleted in one transaction. That occupies the store's writer, and so delays clients,
+/// for a few milliseconds.
 const DROP_RECORDS_MAX: u32 = 512;
 
 /// One attempt to hand over and delete a partition.
 #[derive(Debug)]
 pub struct HandOverStep {
     pub(crate) active: ActiveConfigurations,
-    /// Owners that have yet to be sent what they lack, the next one last.
+    /// Owners that have yet to be synced, the next one last.
     waiting: Vec<NodeIndex>,
     given: Vec<NodeIndex>,
     full: Vec<NodeIndex>,
-    /// Owners that can't verify a record of theirs, so that nothing can be merged into it.
+    /// Owners with a corrupt record, into which nothing can be merged.
     unreadable: Vec<NodeIndex>,
     phase: Phase,
     pub(crate) report: Report,
@@ -43,18 +44,18 @@ pub struct HandOverStep {
 pub struct Report {
     /// Records sent, counted for each owner that lacked them.
     pub given: u64,
-    /// Records here when it began.
+    /// The number of local records when the attempt began.
     pub records: u64,
-    /// Records here that can't be verified, and are not sent.
+    /// Local records that failed verification, and are not sent.
     pub corrupt: Vec<StoreKey>,
 }
 
 #[derive(Debug)]
 enum Phase {
     Idle,
-    /// This node stores that the configurations it belonged to are retired.
+    /// Storing that the configurations to which this node belonged are retired.
     Adopting,
-    /// One of the new owners is sent what it lacks.
+    /// Sending one of the new owners the records that it lacks.
     Giving(Box<Exchange>),
     Deleting,
 }
@@ -75,7 +76,8 @@ impl HandOverStep {
         }
     }
 
-    /// Continues after a round of requests, given the answers in order; or begins, or wakes up, given none.
+    /// Advances with the answers of the last round, in request order. They are empty on the first call and after a
+    /// pause.
     pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, size: RoundSize) -> TaskStep {
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => {

@@ -17,7 +17,7 @@ use crate::{
     round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
 };
 
-/// One check of the owners of a partition's newest configuration, and what follows from it.
+/// One attempt to retire a partition's old configurations, if the owners of the newest one are ready.
 #[derive(Debug)]
 pub struct RetireStep {
     me: NodeIndex,
@@ -48,7 +48,7 @@ impl RetireStep {
         }
     }
 
-    /// Continues after a round of requests, given the answers in order; or begins, given none.
+    /// Advances with the answers of the last round, in request order. They are empty on the first call.
     pub fn next(&mut self, answers: &[RoundAnswer]) -> TaskStep {
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle => self.look(),

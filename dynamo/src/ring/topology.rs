@@ -22,7 +22,7 @@ pub const LISTED_PEERS_MAX: usize = 32;
 /// The ping interval grows by this for each node, which keeps a node at about three pings a second.
 const PING_INTERVAL_PER_NODE: Duration = Duration::from_millis(300);
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// Bounds how long an idle node overlooks a fault that gossip can't see, such as a firewall that blocks only TCP.
+/// Bounds how long an idle node takes to detect a fault that gossip can't see, such as a firewall that blocks only TCP.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// A request to all members has at least this many calls in flight.
@@ -81,8 +81,8 @@ pub fn relays_users(layout: &Layout, prepared: ClusterVersion) -> bool {
     is_large(layout) && prepared >= ClusterVersion::SETTINGS
 }
 
-/// The nodes to which `me` passes news: the 1st, 2nd, 4th, 8th and so on after it among `others`, which is sorted. If
-/// every node does so once, all are reached within log2(nodes) hops, each over several paths.
+/// The nodes to which `me` relays updates: the 1st, 2nd, 4th, 8th and so on after it among `others`, which is sorted.
+/// If every node does so once, all are reached within log2(nodes) hops, each over several paths.
 pub fn successors(me: NodeIndex, others: &[NodeIndex]) -> impl Iterator<Item = NodeIndex> + '_ {
     let next = others.partition_point(|other| *other <= me);
     let distances = (0..).map(|bit| 1_usize << bit).take_while(|distance| *distance <= others.len());

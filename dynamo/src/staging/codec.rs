@@ -24,7 +24,7 @@ const ENTRY_BYTES_MIN: usize = 1 + 8 + 16 + 1;
 /// the changes that other nodes know; those that only this node knew must be staged again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StagedDecodeError {
-    /// The first byte names a format this program does not know; a newer one may.
+    /// The format byte is unknown to this release; a newer one may support it.
     Format(u8),
     Damaged,
     /// There are more entries than [`STAGED_CHANGES_MAX`].

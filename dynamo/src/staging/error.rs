@@ -21,16 +21,16 @@ use crate::{
 pub enum StagingError {
     /// The change is invalid for any layout.
     Unsound(LayoutError),
-    /// A node that has left or was force-removed can't come back: no quorum waited for what it has, so that may be out
-    /// of date unnoticed.
+    /// A node that has left or was force-removed can't rejoin: quorums did not include it, so its data may be silently
+    /// stale.
     NodeRemoved(NodeId),
-    /// Two nodes are to replace the same one.
+    /// Two nodes are staged to replace the same node.
     TwoReplacements { old: NodeId },
-    /// A node that is to replace another does not join.
+    /// A replacement is staged without the join of the new node.
     ReplacementMissing { old: NodeId, new: NodeId },
-    /// The node to be replaced is no member, or is leaving already.
+    /// The node to be replaced is not a member, or is already leaving.
     NothingToReplace { old: NodeId },
-    /// A strong bucket is to get another conflict rule.
+    /// The change would alter the conflict rule of a strong bucket.
     StrongBucket(String),
 }
 
@@ -65,10 +65,10 @@ impl Change {
     }
 }
 
-/// A name and a zone that every rule allows, used where they are not known.
+/// A valid placeholder for a node name or zone that is not known.
 const ANY_NAME: &str = "any";
 
-/// A member in which only some properties are to be checked.
+/// A placeholder member, for validating only some properties.
 fn placeholder_member(zone: String, addresses: Vec<String>) -> Member {
     Member { id: NodeId(0), name: ANY_NAME.to_owned(), zone, weight: 1, addresses, state: MemberState::Active }
 }

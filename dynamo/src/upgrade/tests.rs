@@ -20,7 +20,7 @@ const NODES: usize = 5;
 
 #[derive(Clone)]
 struct Node {
-    /// What the running program supports; `None` while the node is down.
+    /// The version that the running binary supports; `None` while the node is down.
     program: Option<ClusterVersion>,
     prepared: ClusterVersion,
     settings: Settings,
@@ -87,7 +87,8 @@ impl World {
             return;
         }
         for (to, from) in [(one, other), (other, one)] {
-            // Only a member has data, and of a version only once it knows of the version or has got it from a peer.
+            // Only a member has data. It has data of a version only once it knows that version, or has received such
+            // data from a peer.
             if from < MEMBERS {
                 let data = self.nodes[from].data.max(self.nodes[from].settings.version());
                 self.nodes[to].data = self.nodes[to].data.max(data);

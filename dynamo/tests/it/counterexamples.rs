@@ -64,7 +64,7 @@ fn a_puts_reply_has_a_context_only_for_a_sole_live_version() {
         };
         let next = match given {
             Some(seen) => put_over(&address, "c", &seen),
-            // Without one it must read first, and merges what it finds.
+            // Without a context, the client must read first, and merges the values that it finds.
             None => put_over(&address, &format!("c after {}", shown(&node.object(&address)).join("+")), &{
                 node.object(&address).seen()
             }),
@@ -96,8 +96,8 @@ fn a_process_start_takes_new_actors() {
     both_ways(story, &["x", "y"], &["y"]);
 }
 
-/// The same without a crash: the commit fails, the peers have acknowledged, and the process goes on to coordinate "y".
-/// The faulty variant does not notify the replica that the transaction was aborted.
+/// The same without a crash: the commit fails, the peers have acknowledged, and the process then coordinates "y". The
+/// faulty variant does not notify the replica that the transaction was aborted.
 #[test]
 fn an_aborted_transaction_ends_the_actors_it_minted_under() {
     let story = |rule| {
@@ -213,8 +213,9 @@ fn a_wiped_owner_counts_anew_and_serves_nothing_it_was_not_given() {
     both_ways(story, &["x", "y"], &["y"]);
 }
 
-/// "x" is acknowledged by an owner and its peer. The owner's directory is replaced by a copy from before "x", and it coordinates
-/// "y". That it is an old copy is noticed between processes; until then it must at least not count over what it forgot.
+/// "x" is acknowledged by an owner and its peer. The owner's directory is replaced by a copy from before "x", and it
+/// coordinates "y". That it is an old copy is noticed between processes; until then it must at least not count over
+/// what it forgot.
 #[test]
 fn an_old_copy_put_back_counts_anew() {
     let story = |rule| {

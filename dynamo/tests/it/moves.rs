@@ -58,7 +58,7 @@ fn a_write_under_a_newer_view_is_done_and_the_view_is_known_from_then_on() {
             assert_eq!(node.apply(put(&address, "old")), ReplicaReply::Stale(newer));
         }
     }
-    // Newer at one end and older at the other: what is new is learned, and the write is refused.
+    // The view is newer at one end and older at the other: the replica adopts the newer part, and refuses the write.
     let mut node = Node::new(1);
     node.fence(&address, 1, 5);
     let mixed = View { lo: 3, hi: 3, ..view(&address) };

@@ -279,7 +279,7 @@ fn a_peers_record_that_knows_more_of_the_actor_ends_it() {
     let first = node.mint(put(&address, "1"));
     peer.merge(&address, &first.record);
     peer.merge(&address, &node.mint(put(&address, "2")).record);
-    // The node forgets the key, not the partition: its count goes on, its object starts anew.
+    // The node loses the key, not the partition: its counter continues, but the object starts empty.
     node.disk.records.clear();
     let kept = node.mint(put(&neighbours(&address).next().unwrap(), "x")).dot.unwrap();
     assert_eq!(kept.actor, first.dot.unwrap().actor);
@@ -362,7 +362,7 @@ fn a_retry_of_an_overwritten_write_mints_nothing() {
     let again = node.mint(named(put(&address, "a"), 1));
     assert_eq!((again.retried, again.dot, again.seen), (true, None, None));
     assert_eq!(shown(&node.object(&address)), ["b"]);
-    // A delete repeated after somebody wrote again must not delete that.
+    // A delete that is retried after another client's write must not delete that write.
     let delete = named(delete(&address), 3);
     node.mint(delete.clone());
     node.mint(named(put(&address, "c"), 4));
@@ -480,7 +480,7 @@ fn a_record_that_was_damaged_on_its_way_is_refused() {
 
 #[test]
 fn a_record_of_another_key_is_refused_under_this_one() {
-    // Two names under one store key stand for a collision of MD5 and XXH3, which nobody has at hand.
+    // Two names under one store key simulate a collision of both MD5 and XXH3, since no real one is known.
     let ours = address("ours");
     let theirs = Address { key: Bytes::from_static(b"theirs"), ..ours.clone() };
     let foreign = stamped(&theirs, 1);
@@ -527,7 +527,7 @@ fn operations_of_one_batch_see_each_other_and_keep_their_order() {
     assert_eq!(shown(&node.object(&address)), ["a", "b", "c"]);
 }
 
-// ---- rebuilding what can't be read, and reaping what nobody shall see again
+// ---- rebuilding unreadable records, and reaping dead ones
 
 fn rebuild(address: &Address, record: Option<Bytes>) -> WriteOperation {
     WriteOperation::Rebuild { view: view(address), store_key: address.store_key, record, ballot_base: 0 }

@@ -33,7 +33,7 @@ const NAMED: u64 = 8;
 
 const TOKEN_KEY: TokenKey = TokenKey([3; 32]);
 
-/// What an object or a read has ever known, by the oracle's account.
+/// The causal history of an object or a read, according to the reference model.
 #[derive(Clone, Debug, Default)]
 struct Known {
     dots: BTreeSet<Dot>,
@@ -48,7 +48,7 @@ impl Known {
     }
 }
 
-/// What happens. Nodes are numbers; keys, reads and messages are chosen among what there is.
+/// A random step. Nodes are given by number; keys, reads and messages are chosen from those that exist.
 #[derive(Clone, Debug)]
 enum Step {
     /// Operations of one transaction on one node.
@@ -65,7 +65,7 @@ enum Step {
     Break { node: usize, key: usize, everything: bool },
 }
 
-/// An operation of a transaction, before it is known what there is to choose from.
+/// An operation of a transaction, with its random choices not yet resolved.
 #[derive(Clone, Debug)]
 enum Draft {
     Put { key: usize, basis: Basis<Index>, operation: Option<u64>, skew_ms: u64 },
@@ -201,7 +201,7 @@ impl World {
                 Some(minted) => {
                     let dot = minted.dot.expect("what is not a retry has a dot");
                     let surviving = surviving(&self.mintings, key, &known[key]);
-                    // None stands for the local basis.
+                    // `None` means the local basis.
                     let basis = others_know.unwrap_or_else(|| reading_of(&self.mintings, key, &known[key]));
                     let overwritten =
                         surviving.intersection(&basis.dots).filter_map(|dot| self.mintings[dot].fingerprint);
@@ -233,7 +233,8 @@ impl World {
         }
     }
 
-    /// Sends what was minted to the other nodes, also if the transaction failed afterwards, and hands the client its reply.
+    /// Sends what was minted to the other nodes, also if the transaction failed afterwards, and hands the client its
+    /// reply.
     fn replicate(&mut self, node: usize, key: usize, minted: Minted, known: &Known, committed: bool) {
         for to in (0..NODES).filter(|to| *to != node) {
             let record = minted.record.clone();

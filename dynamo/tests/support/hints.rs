@@ -63,7 +63,7 @@ impl FallbackNode {
         staged.committed()
     }
 
-    /// Applies operations, shows what was minted, and never commits.
+    /// Applies an operation, returns any version that it minted, and never commits.
     pub(crate) fn abort(&mut self, operation: HintOperation, is_staged: bool) -> Option<Minted> {
         let mut transaction = self.disk.clone();
         let mut batch = self.hint_table.begin();
@@ -89,7 +89,7 @@ impl FallbackNode {
         self.disk.read(&ReplicaRequest { view, store_key, action: ReplicaAction::ReadHint })
     }
 
-    /// What is kept for a target, counted anew.
+    /// Recounts the hints stored for a target.
     pub(crate) fn counted(&self, target: NodeId) -> HintUsage {
         let mut usage = HintUsage::default();
         let hints = self.disk.hints.iter().filter(|(key, _)| key.target == target);
@@ -198,7 +198,7 @@ pub(crate) struct World {
     owners: BTreeMap<u8, Object>,
     /// What is kept under each name, as a list of all that was merged there.
     kept: BTreeMap<(u8, u8), Vec<Object>>,
-    /// Versions that were acknowledged and that nobody who knew them has overwritten.
+    /// Acknowledged versions that no causally later write has overwritten.
     truth: BTreeMap<u8, BTreeSet<Dot>>,
     dots: BTreeSet<Dot>,
     /// Counts processes and versions.

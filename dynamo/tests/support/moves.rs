@@ -48,13 +48,13 @@ pub(crate) struct Seen {
 
 pub(crate) struct World {
     node: Node,
-    /// Others, whose versions are merged.
+    /// Another node, whose versions are merged.
     source: Node,
     ring: Ring,
     nonce: u64,
     texts: u64,
     dots: BTreeSet<Dot>,
-    /// Actors under which nothing may be minted any more, because something of theirs was forgotten.
+    /// Actors that must not mint any more versions, because some of their records were dropped.
     retired: BTreeSet<Actor>,
     pub(crate) seen: Seen,
 }
@@ -62,7 +62,7 @@ pub(crate) struct World {
 type Judged = Result<(), String>;
 
 impl World {
-    /// Runs the steps, and adds what comes of them to `seen`; or what was found wrong.
+    /// Runs the steps, and adds their outcomes to `seen`. Fails with a description of any violation.
     pub(crate) fn run(steps: &[Step], seen: Seen) -> Result<Seen, String> {
         let mut world = Self { seen, ..Self::new() };
         for (number, step) in steps.iter().enumerate() {
@@ -299,7 +299,8 @@ impl World {
         Ok(())
     }
 
-    /// Stale says the row's view, which must know something the sender does not, be a child's, or be of a partition that was moved.
+    /// Stale says the row's view, which must know something the sender does not, be a child's, or be of a partition
+    /// that was moved.
     fn refused(&mut self, view: &View, mine: &View, row: Option<&PartitionRow>) -> Judged {
         self.seen.stale += 1;
         let row = row.ok_or("stale without a row")?;
@@ -310,7 +311,8 @@ impl World {
         Ok(())
     }
 
-    /// Refused for any other reason than an old view: there is no row, or this node's partitions are larger than the sender's.
+    /// Refused for any other reason than an old view: there is no row, or this node's partitions are larger than the
+    /// sender's.
     fn check_refusal(&self, view: &View, row: Option<&PartitionRow>) -> Judged {
         match row {
             Some(row) if row.view.bits >= view.bits => Err(format!("{view:?} was refused, and the row is {row:?}")),
@@ -538,8 +540,8 @@ pub(crate) struct ViewChoice {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// The next layout: a partition keeps its owners where a bit of `kept` is set, and all of them are proven retired but the newest
-    /// where one of `settled` is.
+    /// The next layout: a partition keeps its owners where a bit of `kept` is set, and all of them are proven retired
+    /// but the newest where one of `settled` is.
     Layout {
         seed: u64,
         kept: u64,
@@ -577,7 +579,8 @@ pub(crate) enum Step {
         records_max: u8,
         is_aborted: bool,
     },
-    /// The whole conversation of a partition that was handed over: the view is what the layout says, and everything is dropped.
+    /// The whole conversation of a partition that was handed over: the view is what the layout says, and everything is
+    /// dropped.
     Leave {
         key: u8,
     },

@@ -73,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Applies one operation that must mint, shows it, and never commits.
+    /// Applies one operation that must mint a version, returns the result, and never commits.
     pub(crate) fn mint_and_abort(&mut self, operation: WriteOperation) -> Minted {
         let mut transaction = self.disk.begin();
         let mut batch = self.replica.begin();
@@ -85,7 +85,7 @@ impl Node {
         self.apply(merge(address, record))
     }
 
-    /// Counts a key's partition and corrects its row, as a store does that has read all of it.
+    /// Recounts a key's partition and corrects its row, as a store does after a full scan.
     pub(crate) fn recount(&mut self, address: &Address) {
         let View { prefix, bits, .. } = view(address);
         let mut counted = PartitionCounts::default();

@@ -20,7 +20,7 @@ pub(crate) fn member(number: u16, zone: u16, weight: u32) -> Member {
 
 /// A member of a ring with these weights and zones.
 pub(crate) fn spread(number: usize, weights: &[u32], zones: &[usize]) -> Member {
-    // The stride has no divisor in common with a hundred, so every run of nodes has every zone.
+    // The stride is coprime to 100, so every run of nodes has every zone.
     let percent = number * 47 % 100;
     let sums = zones.iter().scan(0, |sum, &zone| {
         *sum += zone;

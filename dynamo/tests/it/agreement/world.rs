@@ -60,18 +60,18 @@ fn planned(old: Option<&Layout>, members: Vec<Member>) -> Layout {
 
 struct Proposal {
     number: u64,
-    /// What it wants decided.
+    /// The hash of the proposed layout.
     wanted: [u8; 16],
     proposer: Proposer,
 }
 
 struct Node {
     id: NodeId,
-    /// Durable: the layouts it knows are decided.
+    /// Durable: the newest layout that the node knows to be decided.
     newest: Arc<Layout>,
-    /// Durable: what its acceptor had to write.
+    /// Durable: the acceptor's encoded state.
     written: Option<Vec<u8>>,
-    /// In memory, while it is up.
+    /// Volatile: present only while the node is up.
     acceptor: Option<Acceptor>,
     proposals: Vec<Proposal>,
     armed: Option<u64>,
@@ -185,7 +185,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// A minority may be wiped for good; with more, nobody can decide anything, which is safe and of no interest.
+    /// Only a minority may be wiped permanently. Beyond that, nothing can be decided, which is safe but uninteresting.
     fn may_wipe(&self) -> bool {
         let known: BTreeSet<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         self.nodes.iter().all(|node| {

@@ -11,14 +11,14 @@ use dynamo::{
     planner::Plan,
 };
 
-/// The most that the fullest node may hold, as a multiple of its share.
+/// The maximum load of the fullest node, as a multiple of its share.
 const LOAD_MAX: f64 = 1.02;
 
-/// The most that a change may move, as a multiple of the slots that nodes lack.
+/// The maximum number of slots that a change may move, as a multiple of those that nodes must gain.
 const MOVED_MAX: f64 = 1.2;
 
-/// The same as a multiple of what the best plan moves, where that is more: when a change brings a zone into nearly every
-/// partition, even the best plan moves up to half more than what nodes lack.
+/// The same limit as a multiple of the optimal plan's moves, which applies if it is higher. When a change adds a zone
+/// to nearly every partition, even the optimal plan moves up to 50 % more slots than nodes must gain.
 const MOVED_MAX_OF_BEST: f64 = 1.05;
 
 /// The percentage of nodes in each zone.

@@ -17,8 +17,8 @@ pub(crate) fn fewest_moves(old: &Layout, new: &Layout, moved: u64) -> u64 {
     moved - u64::from(Network::of(old, new, zone_limit(new)).savings())
 }
 
-/// A network whose flow is the plan: partition -> zone within the partition -> node. An arc into a node costs one unless
-/// the node owned the partition before.
+/// A network whose flow is the plan: partition -> zone within the partition -> node. An arc into a node costs one
+/// unless the node owned the partition before.
 struct Network {
     /// By vertex: indices into `arcs`.
     leaving: Vec<Vec<usize>>,
@@ -81,7 +81,7 @@ impl Network {
         saved.try_into().expect("cancelling negative cycles saves moves")
     }
 
-    /// Bellman and Ford, from everywhere at once.
+    /// Finds a negative cycle with Bellman-Ford, starting from all vertices at once.
     fn negative_cycle(&self) -> Option<Vec<usize>> {
         let mut distance = vec![0; self.leaving.len()];
         let mut parent = vec![usize::MAX; self.leaving.len()];

@@ -48,7 +48,7 @@ fn what_nobody_must_do_leaves_a_partition_alone_that_has_one_configuration_to_go
     let crowded: Vec<u32> = (0..old.partitions()).filter(is_crowded).collect();
     assert!(!crowded.is_empty() && crowded.iter().all(|at| before[*at as usize] == after[*at as usize]));
     assert!(after.iter().any(|owners| owners.contains(&next.index_of(id(20)).unwrap())), "others move");
-    // One that leaves of its own accord can wait; one that does not answer can't.
+    // The departure of a responsive node can wait; that of an unresponsive one can't.
     let leave = || [Change::Leave(id(11))];
     assert!(matches!(plan_change(&ring, &staged(leave()), &Unknown), Err(PlanError::StillMoving { .. })));
     assert!(plan_change(&ring, &staged(leave()), &RebalanceProgress::Reported(ReportedProgress::new(old))).is_ok());

@@ -276,8 +276,8 @@ fn any_members() -> impl Strategy<Value = Vec<Member>> {
     })
 }
 
-/// D'Hondt's rule, seen from outside: inside a zone with one replica of each partition, no slot could go from the fuller of
-/// two nodes to the emptier and leave both less full than the fuller one is now.
+/// D'Hondt's rule, seen from outside: inside a zone with one replica of each partition, no slot could go from the
+/// fuller of two nodes to the emptier and leave both less full than the fuller one is now.
 fn fuller_nodes_can_not_be_relieved(layout: &Layout, plan: &Plan) -> bool {
     let loads: Vec<u64> = plan.summary.nodes.iter().map(|node| u64::from(node.partitions)).collect();
     let active = |node: &usize| layout.members[*node].state == MemberState::Active;

@@ -28,7 +28,7 @@ fn owners(layout: &Layout, partition: u32) -> BTreeSet<NodeId> {
     layout.owners(partition).map(|owner| layout.member(owner).expect("an owner is a member").id).collect()
 }
 
-/// Of 2^`bits` partitions, those of which some of these layouts has no majority of owners that are not silent.
+/// The number of partitions, out of 2^`bits`, that lack a majority of responsive owners in any of these layouts.
 fn lacking(layouts: &[&Layout], bits: u8, silent: &[u16]) -> u32 {
     let silent: BTreeSet<NodeId> = silent.iter().map(|number| id(*number)).collect();
     let lacks = |owners: BTreeSet<NodeId>| owners.difference(&silent).count() * 2 <= owners.len();
@@ -56,7 +56,7 @@ fn a_newcomer_and_a_former_owner_that_are_silent_together_are_seen_only_on_the_w
     let seen = count(&past, &Complete, &after, &[1, 10]);
     assert_eq!(seen, UnavailablePartitions { now: 0, on_the_way: lacking(&[&before, &after], 8, &[1, 10]) });
     assert!(seen.on_the_way > 0);
-    // Two former owners are missed already, and no less so when one of them is replaced.
+    // Two former owners are already unresponsive, and replacing one of them does not change that.
     let seen = count(&past, &Complete, &after, &[0, 1]);
     assert_eq!(seen.now, lacking(&[&before], 8, &[0, 1]));
     assert!(seen.now > 0 && seen.on_the_way >= seen.now);
