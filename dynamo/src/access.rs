@@ -57,8 +57,8 @@ const COMMITS_MAX: usize = 1_000;
 /// The user name of callers who present neither a token nor a certificate.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// Stands in [`Right::buckets`] for the backup role, since [`Role`] can't gain variants. The right to read it includes
-/// reading all buckets. No pattern matches it, because backups also hold the users.
+/// The placeholder in [`Right::buckets`] for the backup role, since [`Role`] can't gain variants. Read access to it
+/// includes read access to all buckets. No pattern matches it, because backups also contain the users.
 pub const BACKUPS: &str = ":backups";
 
 /// The hash of the token that a caller presents; `None` for a certificate or an anonymous caller.
@@ -71,9 +71,9 @@ pub enum Role {
     Read,
     /// Put and delete.
     Write,
-    /// Both; also set the bucket's properties, and let other users read and write it.
+    /// Read and write; also set the bucket's properties, and grant other users read and write access.
     Owner,
-    /// Everything, in all buckets, and the cluster itself.
+    /// Full access to all buckets, and administration of the cluster.
     Operator,
 }
 
@@ -94,7 +94,7 @@ pub struct Token {
     pub expires_ms: u64,
 }
 
-/// What a user or a bucket may use of each node; 0 for no limit.
+/// The per-node resource limits of a user or a bucket; 0 for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Operations per second.
@@ -141,7 +141,7 @@ pub enum AccessError {
     /// There is no such user.
     Unknown(String),
     UnknownToken(String),
-    /// Without an operator nobody could change anything any more.
+    /// The change would remove the last operator, leaving nobody able to administer the cluster.
     LastOperator,
     /// A limit of stored bytes would limit nothing.
     OwnsNothing(String),
@@ -228,7 +228,7 @@ impl User {
         self.owned().any(|right| right.covers(Role::Owner, bucket))
     }
 
-    /// What the user owns, named as in [`Right::buckets`], and so that no bucket is named twice.
+    /// The buckets that the user owns, as patterns like [`Right::buckets`], with no bucket matched twice.
     pub fn owned_once(&self) -> impl Iterator<Item = &str> {
         let is_within = |one: &Right, other: &Right| one != other && other.covers(Role::Owner, &one.buckets);
         self.owned().filter(move |one| !self.owned().any(|other| is_within(one, other))).map(|right| &*right.buckets)
@@ -543,7 +543,7 @@ impl AccessTable {
         self.list_users();
     }
 
-    /// What applies in all regions: everything but the history of this ring.
+    /// The part of the table that applies in all regions: everything except this ring's history.
     #[must_use]
     pub fn shared(&self) -> Self {
         Self { commits: BTreeMap::new(), ..self.clone() }

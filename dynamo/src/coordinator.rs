@@ -75,7 +75,7 @@ use start::Request;
 
 #[derive(Clone, Debug)]
 pub struct CoordinatorConfig {
-    /// This node's index in the newest layout; `None` while it has none. Then every operation is forwarded.
+    /// This node's index in the newest layout; `None` while it has no index, in which case it forwards every operation.
     pub me: Option<NodeIndex>,
     /// The newest layout, and the older ones whose configurations may still be active.
     pub ring: Arc<Ring>,
@@ -94,7 +94,7 @@ pub struct CoordinatorConfig {
     /// How many lanes (sequences of one client's writes) a strong key remembers to recognize retries; at most
     /// [`LANES_MAX`].
     pub lanes_max: usize,
-    /// What counters, sets and maps remember of retries and removals.
+    /// Limits on the history of retries and removals that counters, sets and maps retain.
     pub update_bounds: Bounds,
     /// Longest value of a put, in bytes. The same as the replica's limit.
     pub value_bytes_max: u64,
@@ -105,7 +105,7 @@ pub struct CoordinatorConfig {
     /// writes to leave hints for owners that fail. Above it, operations end with their reply, and replicas that are
     /// behind are repaired by a later read or by sync.
     pub late_replies_max: usize,
-    /// The same limit in bytes of the records that these operations hold.
+    /// The same limit, as the total size in bytes of the records that these operations hold.
     pub late_replies_bytes_max: usize,
     /// Longest duration of an operation in milliseconds, even if its client allows more. It bounds how long its state
     /// is kept.

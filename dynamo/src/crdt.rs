@@ -36,19 +36,19 @@ pub enum Kind {
     Map = 3,
 }
 
-/// What a read returns. Members and fields are in byte order.
+/// The value that a read returns. Members and fields are in byte order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     Counter(i64),
     Set(Vec<Bytes>),
-    /// Fields with their values as JSON text. That of a counted field is its decimal number.
+    /// Fields with their values as JSON text. The value of a counter field is its decimal number.
     Map(Vec<(Bytes, Bytes)>),
 }
 
 /// Invariants: `entries` and `marks` strictly ascend, and `seen` covers their dots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// The highest counter seen of each writer.
+    /// The version vector: the highest counter seen from each writer.
     seen: BTreeMap<Writer, u64>,
     entries: Vec<Entry>,
     marks: Vec<Mark>,
@@ -60,16 +60,16 @@ pub struct State {
     /// The longest TTL that an update has set. A version's clock does not reveal it, because one wall clock that is
     /// ahead raises the clocks of all later versions.
     ttl: u64,
-    /// Writers with a birth up to this one must start over. Their latest updates may be in an expired version that this
-    /// state does not include, and another dot would cover them.
+    /// Writers whose `birth` is at most this must restart with a new one. Their latest updates may be in an expired
+    /// version that this state does not include, and a further dot would cover those updates.
     retired: u64,
     /// If a touch wrote this state: the versions whose content it repeats, ascending. Not part of the join.
     origins: Vec<version::Dot>,
 }
 
-/// Mints the dots of one key. A replica keeps its `id` across restarts, so states do not grow with them. If it finds no
-/// dot of its own in a state, it starts over with another `birth`: it may have written to the key before it was deleted
-/// or expired, and must not cover entries that it no longer has.
+/// The identity under which a replica mints the dots of one key. A replica keeps its `id` across restarts, so that
+/// restarts do not grow states. If it finds none of its own dots in a state, it uses a new `birth`: it may have written
+/// to the key before the key was deleted or expired, and must not cover entries that it no longer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Writer {
     id: u64,
@@ -106,7 +106,7 @@ enum Item {
         clock: u64,
         value: Bytes,
     },
-    /// What the entry's writer has counted from its update `since` on.
+    /// The total that the entry's writer has counted, starting with its update `since`.
     Share {
         since: u64,
         total: i128,
@@ -124,7 +124,7 @@ enum Item {
         total: i128,
         tick: u64,
     },
-    /// A member that stands for the additions that it has replaced, and so cannot be canceled.
+    /// A member that represents the additions it has replaced, and so cannot be canceled.
     MergedMember,
     Note(attempts::Note),
 }

@@ -53,8 +53,8 @@ pub enum Start {
     Token(Token),
 }
 
-/// A call to exactly this node. The driver must report its end, except that a request for a page replaces the previous
-/// one to the same node.
+/// A call that must go to this specific node. The driver must report its completion, except that a page request
+/// replaces the previous one to the same node.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub id: u64,
@@ -86,7 +86,7 @@ pub enum Event {
 pub struct Feed {
     options: Options,
     layout: Arc<Layout>,
-    /// The token after all of `output`, without its cursors.
+    /// The resume token for the position after all of `output`, without its cursors.
     head: Token,
     /// The token before `output`.
     token: Option<Token>,

@@ -42,11 +42,11 @@ pub struct Query {
     /// `start` is then ignored.
     pub by_score: bool,
     pub detail: Detail,
-    /// Asks to [`skip`] at most this many items instead of listing any. Nodes before 0.4.0 ignore it.
+    /// Requests to [`skip`] at most this many items instead of listing any. Nodes before 0.4.0 ignore it.
     pub skip: usize,
 }
 
-/// What an owner returns with each sort key.
+/// The data that an owner returns with each sort key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Detail {
     #[default]
@@ -66,7 +66,7 @@ pub struct Item {
     pub value_bytes: u64,
     /// Its record's digest; 0 if agreement would prove nothing, as in a strong bucket or a moving partition.
     pub digest: u128,
-    /// What a get of that record returns. After a [`Merge`], only if all lists have the same record.
+    /// The result of a get of that record. After a [`Merge`], set only if all lists have the same record.
     pub result: Option<Box<Reply>>,
 }
 
@@ -77,9 +77,9 @@ pub struct OwnerList {
     pub items: Vec<Item>,
     /// Whether the owner has more items in the range, after the last of these.
     pub is_cut: bool,
-    /// Records that may belong to the group, and that the owner can't verify.
+    /// The number of records that may belong to the group but fail verification on this owner.
     pub unreadable: u32,
-    /// For a ranking. Nodes before 0.3.0 list by sort key instead, and have none.
+    /// Set for a ranking. Nodes before 0.3.0 list by sort key instead, and omit it.
     pub standing: Option<ranking::Standing>,
     pub skipped: Option<skip::Skipped>,
 }
@@ -115,7 +115,7 @@ pub struct Merged {
     pub items: Vec<Item>,
     /// For a ranking: the members that are in every list.
     pub unanimous: Vec<Bytes>,
-    /// What all owners have skipped, if they agree.
+    /// The items that all owners have skipped, if they agree.
     pub skipped: Option<skip::Skipped>,
     /// The sort key after which the next page begins; `None` at the end of the range.
     last: Option<Bytes>,

@@ -30,18 +30,18 @@ pub use read::answer_read;
 pub use table::{HintBatch, HintTable, StagedHintBatch};
 pub use usage::{DISK_PERCENT_MAX, HintBounds, HintUsage, USAGE_ROW_BYTES, UsageError};
 
-/// The open write transaction of the hints. Later reads of the same transaction see its writes. After an error the
-/// transaction must be aborted, and the batch with it.
+/// The open write transaction on the hint store. Reads in the transaction see its earlier writes. After an error, both
+/// the transaction and the batch must be aborted.
 pub trait HintRows {
     type Error;
     fn hint(&mut self, key: &HintKey) -> Result<Option<Bytes>, Self::Error>;
     fn put_hint(&mut self, key: &HintKey, record: &[u8]) -> Result<(), Self::Error>;
     fn delete_hint(&mut self, key: &HintKey) -> Result<(), Self::Error>;
-    /// Moves an unreadable hint to a separate table, where it is neither read nor merged. Replaces an earlier one of
-    /// the same key.
+    /// Quarantines an unreadable hint in a separate table, where it is neither read nor merged. Replaces any earlier
+    /// quarantined hint with the same key.
     fn set_aside(&mut self, key: &HintKey) -> Result<(), Self::Error>;
     fn usages(&mut self) -> Result<Vec<(NodeId, HintUsage)>, Self::Error>;
-    /// Stores the usage of a target; an empty one is deleted.
+    /// Stores the usage of a target, or deletes its row if the usage is empty.
     fn put_usage(&mut self, target: NodeId, usage: &HintUsage) -> Result<(), Self::Error>;
 }
 
@@ -61,8 +61,8 @@ pub enum HintOperation {
     /// Mint a version on the merge of all hints for the key, and store it as a hint for `target`: no owner can be
     /// reached, and this node coordinates as a fallback.
     Mint { view: View, target: NodeId, address: Address, write: Write },
-    /// The target has this object on its disk: delete the hint if it is still exactly this one. `Stored` either way;
-    /// `Corrupt` if the hint is unreadable, which is then set aside.
+    /// The target has stored this object durably: delete the hint if it is still identical. Replies `Stored` either
+    /// way, or `Corrupt` if the hint is unreadable, in which case it is quarantined.
     Drop {
         target: NodeId,
         /// The partition under which the hint is stored.

@@ -41,7 +41,7 @@ impl Address {
         }
     }
 
-    /// The names by which users know it.
+    /// The user-facing names of the record.
     pub fn name(&self) -> KeyName<'_> {
         KeyName::of(core::str::from_utf8(&self.bucket).unwrap_or_default(), &self.key)
     }
@@ -56,7 +56,7 @@ impl Address {
         is_items_name(&self.bucket)
     }
 
-    /// Fails unless a record may have this address.
+    /// Validates that a record may have this address.
     pub fn check(&self) -> Result<(), NameError> {
         check_names(&self.bucket, &self.key)
     }
@@ -69,19 +69,20 @@ impl From<NameError> for Failure {
     }
 }
 
-/// What a write replaces. `C` is the form of a context: the token that clients have, unless specified otherwise.
+/// The versions that a write replaces. `C` is the representation of a context, by default the token that clients hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Basis<C = Bytes> {
-    /// Whatever the coordinator's replica holds when it mints the version.
+    /// All versions that the coordinator's replica holds when it mints the new version.
     Local,
     /// Nothing: the version becomes a sibling of the others.
     Beside,
-    /// Exactly what a read returned, by its context. In a strong bucket the write fails if the key has another value.
+    /// Exactly the versions that a read returned, identified by its context. In a strong bucket, the write fails if the
+    /// key has another value.
     Context(C),
 }
 
 impl<C> Basis<C> {
-    /// The same with a context in another form.
+    /// Converts the context to another representation.
     pub fn map_context<D>(self, convert: impl FnOnce(C) -> D) -> Basis<D> {
         match self {
             Self::Local => Basis::Local,
@@ -210,7 +211,7 @@ pub enum ErrorCode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub code: ErrorCode,
-    /// What happened and what to do, for people. The text may change between versions.
+    /// A human-readable description of the error and its remedy. The text may change between versions.
     pub message: Cow<'static, str>,
     /// Whether the same request, with the same operation id, may succeed later or at another node.
     pub retryable: bool,
@@ -228,7 +229,7 @@ pub struct Failure {
     pub stale_stamp: Option<Box<StaleStamp>>,
 }
 
-/// What a client needs to choose a stamp that a key accepts ([`crate::ident::OpId::stamped`]).
+/// The information that a client needs to choose a stamp that the key accepts ([`crate::ident::OpId::stamped`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StaleStamp {
     /// The proposer's time, as a clock.
@@ -253,13 +254,13 @@ impl Failure {
         }
     }
 
-    /// The same with a message composed at run time.
+    /// A failure with a message composed at run time.
     pub fn with_message(code: ErrorCode, message: String) -> Self {
         Self::new(code, Cow::Owned(message))
     }
 
-    /// The same failure for a write of which another attempt may be stored. The flag is set, and the message no longer
-    /// says that nothing was written.
+    /// Adapts the failure for a write of which another attempt may be stored: sets `maybe_applied`, and removes the
+    /// message's claim that nothing was written.
     #[must_use]
     pub fn after_another(self) -> Self {
         if self.maybe_applied {

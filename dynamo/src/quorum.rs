@@ -23,14 +23,14 @@ use crate::{
 /// of them fits into a `u32`.
 pub const OPERATION_REPLICAS_MAX: usize = 32;
 
-/// How long after an operation began its coordinator trusts that the copies it has counted still exist. A slower write
-/// is sent once more, and a rebuild waits for longer than this. It is the default timeout of a request, so only writes
-/// with a longer one pay for the second round.
+/// How long after the start of an operation its coordinator assumes that the acknowledged copies still exist. A slower
+/// write is sent again, and a rebuild waits longer than this. It equals the default request timeout, so only writes
+/// with a longer timeout pay for the second round.
 pub const ACK_LEASE_MS: u64 = 2_000;
 
-/// The majority of a configuration of which `present` owners remain and `lost` were force-removed: more than half of
-/// the remaining owners, and enough to overlap every majority of all owners that included a remaining one. What only
-/// force-removed owners had is lost; what one remaining owner had as well must be found by asking such a majority.
+/// The majority of a configuration in which `present` owners remain and `lost` were force-removed: more than half of
+/// the remaining owners, and enough to overlap every majority of all owners that included a remaining one. Data held
+/// only by force-removed owners is lost, but such a majority must find any data that a remaining owner also held.
 pub fn majority(present: usize, lost: usize) -> usize {
     if bug::is_on(Bug::MajorityOfTheRest) {
         return (present / 2 + 1).min(present);
@@ -81,7 +81,7 @@ impl ReplicaSet {
         self.0 & (1 << replica.0) != 0
     }
 
-    /// The same replicas one position later, to make room for a coordinator before them.
+    /// The same replicas shifted by one position, to make room for a coordinator in front.
     #[must_use]
     pub fn one_later(self) -> Self {
         Self(self.0 << 1)
@@ -127,7 +127,7 @@ pub enum Verdict {
     Reached,
     /// Enough may still answer.
     Pending,
-    /// Too many failed: enough can't answer any more.
+    /// Too many replicas have failed for a quorum to be reached.
     Lost,
 }
 
@@ -200,7 +200,7 @@ impl Quorums {
         chosen
     }
 
-    /// The verdict when `answered` have answered successfully and `failed` are not expected to any more.
+    /// The verdict when `answered` have responded successfully and `failed` are no longer expected to.
     pub fn verdict(&self, answered: ReplicaSet, failed: ReplicaSet) -> Verdict {
         let short = |asked: &ConfigurationQuorum, of: ReplicaSet| asked.replicas.intersection(of).len() < asked.need;
         if !self.configurations().iter().any(|asked| short(asked, answered)) {

@@ -52,7 +52,7 @@ pub use sweep::{PAGE_RECORDS_MAX, Release, Sweep, Swept};
 /// for an audit, so everything sent before the drain has a lower mark than what follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
-    /// Higher for each start of the node.
+    /// Increases with each start of the node.
     pub process: u64,
     /// The number of drains in this process. From cluster version 4 on, it is an audit's number instead, which no
     /// restart lowers.
@@ -76,7 +76,7 @@ pub struct Rules {
     pub has_ordered_notes: bool,
 }
 
-/// What nodes ask of each other, and of themselves. Each variant names its reply.
+/// An audit request that a node sends to a peer or to itself. Each variant names its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// [`Reply::Clock`].
@@ -110,8 +110,8 @@ pub enum Step {
     DrainTo { number: u64 },
     /// Set the audit fence: refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`].
     Fence { marks: Arc<BTreeMap<NodeId, Mark>> },
-    /// The same in a numbered audit. The number is every node's mark, except for the absent ones: they have not
-    /// drained, so they are only held to their clearances, and can write as soon as they return.
+    /// The same in a numbered audit. The number is the mark of every node except the absent ones. Those have not
+    /// drained, so only their clearances apply to them, and they can write as soon as they return.
     FenceExcept { absent: Arc<BTreeMap<NodeIndex, u64>> },
     /// Have the owners remove the listed records that no node has noted: [`Reply::Counted`].
     Release { notes: Arc<Notes> },
@@ -138,7 +138,7 @@ pub enum Reply {
     Records(Vec<bool>),
 }
 
-/// What an audit found and did. Each key counts once, however many owners it has.
+/// The counters of an audit's findings and actions. Each key counts once, however many owners it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Dead records that were old enough.

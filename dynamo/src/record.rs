@@ -48,7 +48,7 @@ pub use packed::{Split, pack, split, unpack, unpack_joined, unpacked};
 
 pub const FORMAT: u8 = 1;
 
-/// The second byte: what kind of object it is.
+/// The second byte, which identifies the kind of object.
 const FLAGS: u8 = 0;
 const FLAGS_REGISTER: u8 = 1;
 /// A record with a guard, which exists since cluster version 4.
@@ -68,8 +68,9 @@ const SPENT_BYTES: usize = 16;
 const VERSION_BYTES: usize = 37;
 const EXPIRES_BYTES: usize = 8;
 const VALUE_HEAD_BYTES: usize = 20;
-/// At the end of a register's record: what this replica promised, whether it accepted the value, and a checksum of both.
-/// It is no part of the record's digest, because every replica has its own.
+/// The size of the acceptor state at the end of a register's record: the ballot that this replica promised, whether it
+/// accepted the value, and a checksum of both. It is excluded from the record's digest, because it differs between
+/// replicas.
 const ACCEPTOR_BYTES: usize = 25;
 const KIND_VALUE: u8 = 1;
 const KIND_EXPIRES: u8 = 2;

@@ -52,23 +52,23 @@ pub(crate) use {
     update::{Minter, decode as decode_update},
 };
 
-/// The open write transaction of a shard. Later reads of the same transaction see its writes. After an error the
-/// transaction must be aborted, and the batch with it.
+/// The open write transaction of a shard. Reads in the transaction see its earlier writes. After an error, both the
+/// transaction and the batch must be aborted.
 pub trait Rows {
     type Error;
     fn record(&mut self, key: &StoreKey) -> Result<Option<Bytes>, Self::Error>;
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), Self::Error>;
     /// Removes the record of a key permanently.
     fn remove_record(&mut self, key: &StoreKey) -> Result<(), Self::Error>;
-    /// Reports a changed record, by its digests before and after. It updates the Merkle tree, so what it stores must be
-    /// committed together with the record.
+    /// Reports a changed record by its old and new digests. This updates the Merkle tree, which must be committed
+    /// atomically with the record.
     fn changed(&mut self, key: &StoreKey, before: Option<u128>, after: Option<u128>) -> Result<(), Self::Error>;
-    /// The same when the old record was unreadable, so that its digest is unknown: the sums of its range must be
-    /// recomputed.
+    /// Like [`Self::changed`] for an old record that was unreadable. Its digest is unknown, so the sums of its range
+    /// must be recomputed.
     fn replaced_unknown(&mut self, key: &StoreKey, after: Option<u128>) -> Result<(), Self::Error>;
     fn partition(&mut self, prefix: u32, bits: u8) -> Result<Option<PartitionRow>, Self::Error>;
     fn put_partition(&mut self, row: &PartitionRow) -> Result<(), Self::Error>;
-    /// Any `most` records between two keys, or fewer if those are all; verified.
+    /// Up to `most` verified records between two keys, chosen arbitrarily. Returns fewer only if the range has no more.
     fn listed(&mut self, first: &StoreKey, last: &StoreKey, most: usize) -> Result<Vec<RecordOutline>, Self::Error>;
     /// Creates the Merkle tree of a partition that results from a split, and counts its records by their headers.
     fn create_tree(&mut self, prefix: u32, bits: u8) -> Result<SplitCounts, Self::Error>;
@@ -230,7 +230,7 @@ pub struct WriteFencing {
     /// See [`Attempt`](crate::command::Attempt).
     pub limit: u64,
     pub pinning: Pinning,
-    /// What the coordinator has read of the key, which the replica merges first.
+    /// The object that the coordinator has read for the key, which the replica merges first.
     pub read: Option<Box<Object>>,
     /// Whether a replica replies [`ReplicaReply::NeedsQuorumRead`] and mints nothing if it lacks the guard of the write's context,
     /// or must catch up before it prunes.
@@ -261,7 +261,7 @@ pub enum Pinning {
     Unfenced { may_be_retry: bool },
 }
 
-/// What an update of a counter, set or map needs besides its changes.
+/// The parameters of an update of a counter, set or map, other than its changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpdateTerms {
     /// Whether it has no changes, and only moves the expiry to a later time.
@@ -270,12 +270,12 @@ pub struct UpdateTerms {
     pub has_notes: bool,
     /// Whether an earlier attempt may have been applied.
     pub is_retry: bool,
-    /// What the coordinator has read of the key, which the replica merges first.
+    /// The object that the coordinator has read for the key, which the replica merges first.
     pub read: Option<Object>,
     pub retention: Retention,
 }
 
-/// What a version to be minted replaces: its context token has been opened.
+/// The versions that a new version replaces, with the context token already decoded.
 pub type MintBasis = Basis<ReadContext>;
 
 /// A minted version, with what its coordinator needs to replicate it and to reply.
@@ -405,7 +405,7 @@ impl Replica {
     }
 }
 
-/// What a node may ask of any replica. What it may ask only of its own is a [`WriteOperation`].
+/// A request that a node may send to any replica. Operations restricted to its own replica are [`WriteOperation`]s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaRequest {
     pub view: View,

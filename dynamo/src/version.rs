@@ -49,7 +49,8 @@ pub const SPENT_RECENT_MS: u64 = 60_000;
 /// second.
 pub const SPENT_RECENT_MAX: usize = 64;
 
-/// The expiry of a counter, set or map that has become empty ([`crate::crdt::siblings`]). It has passed by every clock.
+/// The expiry of a counter, set or map that has become empty ([`crate::crdt::siblings`]). It is in the past on every
+/// clock.
 pub const EXPIRES_EMPTIED: u64 = 1;
 
 /// The first bytes of a counter, set or map; the last one is the format. They are not UTF-8, nor the start of a common
@@ -61,7 +62,7 @@ pub const STATE_MAGICS: [[u8; 8]; 2] = [*b"\xffQCRDT\x00\x01", *b"\xffQCRDT\x00\
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Actor(pub u64);
 
-/// The identity of one write: the actor, and its counter, which runs over all keys of the partition.
+/// The unique ID of one write: an actor and its counter, which is shared by all keys of the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
     pub actor: Actor,
@@ -104,7 +105,7 @@ pub struct OverwrittenOperation {
     pub hash: u64,
 }
 
-/// Everything that a replica knows of one key.
+/// A replica's complete state for one key.
 ///
 /// Invariants: `versions` ascend by dot, each dot once; `context` covers every dot in `versions`; `spent` descends by
 /// (clock, hash), with each hash once and at most [`SPENT_RECENT_MAX`] of them.

@@ -36,7 +36,7 @@ pub struct StoredChange {
     pub expires: u64,
     /// Identifies the change. It is the same on every node.
     pub id: u64,
-    /// Not 0 in a strong bucket: a majority must have the change with the same ballot.
+    /// Nonzero in a strong bucket, where a majority must have the change with the same ballot.
     pub ballot: u64,
     /// Its position in the node's log.
     pub position: u64,
@@ -44,22 +44,23 @@ pub struct StoredChange {
     pub lineage: Option<Lineage>,
 }
 
-/// How a write relates to the others of its key, as far as one node knows. Unlike clocks, it is never wrong.
+/// The causal relationship of a write to the other writes of its key, as far as one node knows. Unlike clock order, it
+/// is never wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
     pub dot: Dot,
     /// The same for all attempts of a put or delete; otherwise 0.
     pub operation: u64,
-    /// Versions that it or its siblings have overwritten.
+    /// The versions that the write or its siblings have overwritten.
     pub replaced: CausalContext,
-    /// Whether it has siblings, or has replaced a version with a higher clock.
+    /// Whether the write has siblings, or has replaced a version with a higher clock.
     pub is_conflict: bool,
     /// Whether the node already had a write that replaces it.
     pub is_overwritten: bool,
 }
 
-/// A node has stored a retry whose value is not the newest of its key. The write may be in no log that is left,
-/// yet it counts as acknowledged once a majority has the notice.
+/// Reports that a node has stored a retry whose value is not the newest for its key. The original write may not be in
+/// any remaining log, yet it counts as acknowledged once a majority has the notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Notice {
     pub store_key: StoreKey,
@@ -85,9 +86,9 @@ pub struct Page {
     pub last: u64,
     /// The node's wall clock.
     pub now_ms: u64,
-    /// How many calls with writes the node's process has begun to coordinate.
+    /// The number of write calls that the node's process has started to coordinate.
     pub writes_begun: u64,
-    /// All of them up to this number had ended before the log was read.
+    /// All write calls up to this number had completed before the log was read.
     pub writes_ended: u64,
     /// See [`has_view_fence`].
     pub has_view_fence: bool,

@@ -30,7 +30,7 @@ pub(super) struct GrantState {
     pub(super) seen: BTreeMap<NodeId, u64>,
 }
 
-/// The entries of a user, who may have been deleted.
+/// The stored state of a user, who may have been deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Account {
     /// When the user was created or deleted. Earlier grants do not count.
@@ -75,7 +75,7 @@ impl Account {
         Some(User::with(self.limits.value?, granted))
     }
 
-    /// When the user was demoted or deleted as an operator, and what it was until then.
+    /// When the user lost the operator role or was deleted as an operator, and the user's state before that.
     pub(super) fn former_operator(&self) -> Option<(Timestamp, User)> {
         let right = Right { role: Role::Operator, buckets: "*".into() };
         let entry = &self.grants.get(&Grant::Right(right.clone()))?.entry;

@@ -64,7 +64,7 @@ fn access(table: &AccessTable) -> BTreeSet<(&str, Credential, Option<&Right>)> {
     all
 }
 
-/// A change that is refused leaves the table as it was.
+/// Applies a random change. A rejected change leaves the table unmodified.
 fn change_at_random(table: &mut AccessTable, node: NodeId, step: u8, random: &mut Random) {
     let (name, wall_ms) = (["ann", "bob", "carl"][random.below(5) as usize / 2], random.below(1_000));
     let rights = if random.below(2) == 0 { operate() } else { read("carts") };

@@ -14,22 +14,23 @@ use crate::{ident::NodeId, staging::Timestamp};
 /// The name of the feed that covers every bucket.
 pub const ALL_BUCKETS: &str = "*";
 
-/// How a bucket is stored.
+/// The storage options of a bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Storage {
-    /// Whether nodes delete entries to keep it within its quota. Never without a quota.
+    /// Whether nodes evict entries to keep the bucket within its quota. Requires a quota.
     pub evicts: bool,
     pub compresses: bool,
-    /// The retention of its own change feed; 0 without one.
+    /// The retention of the bucket's own change feed; 0 if it has none.
     pub feed_ms: u64,
-    /// Whether it refuses to be emptied or dropped.
+    /// Whether the bucket is protected from being emptied or dropped.
     pub is_protected: bool,
 }
 
-/// The options to set; `None` leaves one as it is.
+/// The options to set; `None` leaves an option unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageChange {
-    /// The bucket's own quota on each node; 0 for none. It is kept apart from an operator's, which it can't raise.
+    /// The bucket's own per-node quota; 0 for none. It is separate from a quota set by an operator, and can't raise
+    /// that quota.
     pub max_bytes: Option<u64>,
     pub evicts: Option<bool>,
     pub compresses: Option<bool>,
@@ -38,7 +39,7 @@ pub struct StorageChange {
     pub is_protected: Option<bool>,
 }
 
-/// Each option by bucket.
+/// The storage options, each as a map keyed by bucket name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) max_bytes: BTreeMap<String, Entry<u64>>,
@@ -49,7 +50,7 @@ pub(super) struct Options {
 }
 
 impl StorageChange {
-    /// Whether `name` is a bucket's, or stands for all buckets in a change of the feed alone.
+    /// Whether `name` is a bucket name, or is [`ALL_BUCKETS`] in a change that sets only the feed.
     pub fn applies_to(self, name: &str) -> bool {
         is_name(name) || name == ALL_BUCKETS && self == Self { feed_ms: self.feed_ms, ..Self::default() }
     }
@@ -78,7 +79,7 @@ impl AccessTable {
         flags.chain(max_bytes.keys()).chain(feeds.keys()).map(String::as_str).collect()
     }
 
-    /// Whether a bucket already is as a change would leave it.
+    /// Whether a bucket already has the options that `change` would set.
     pub fn has_storage(&self, bucket: &str, change: StorageChange) -> bool {
         let (storage, quota) = (self.bucket_storage(bucket), self.bucket_limits(bucket).stored_bytes);
         let has_quota = |wanted: u64| match self.own_max_bytes(bucket) {

@@ -16,11 +16,11 @@ const PREFIX_SHIFT: u32 = ASK_BITS + REPLICA_BITS;
 // 39 bits are left for the serial number: at a million operations a second it repeats after six days, while call ids
 // are valid for `timeout_max_ms` at most.
 
-/// Identifies one call to a replica or to another node, and comes back with its answer. Opaque to the driver.
+/// Identifies one call to a replica or to another node, and is returned with the response. Opaque to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// What a call asks for. A replica may be asked for both, one after the other.
+/// The kind of response that a call requests. A replica may be asked for both kinds, one after the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ask {
     /// A record, a write, or a forwarded operation.
@@ -29,7 +29,7 @@ pub(super) enum Ask {
     Digest,
 }
 
-/// The part that the ids of all calls of one stage of an operation have in common.
+/// The prefix shared by the IDs of all calls in one stage of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Calls(u64);
 
@@ -55,7 +55,7 @@ impl Calls {
 
 impl CallId {
     pub(super) fn calls(self) -> Calls {
-        // `to` shifted left by as much, which dropped the serial's highest bits.
+        // Undoes the shift in `to`, which dropped the serial number's highest bits.
         Calls(self.0 >> PREFIX_SHIFT)
     }
 

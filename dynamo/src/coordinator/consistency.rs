@@ -12,7 +12,7 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequiredReplies {
-    /// This many, or all if there are fewer.
+    /// A fixed count, capped at the number of owners.
     Number(u8),
     /// A majority, as [`majority`] defines it when some owners were force-removed.
     Majority,
@@ -24,26 +24,27 @@ pub(super) struct ResolvedConsistency {
     /// How many owners are used, from the start of the preference list. `usize::MAX` for all, and not N: while N
     /// changes, an older configuration has another number of owners.
     pub(super) owners: usize,
-    /// Replicas that must return their record before a read is answered.
+    /// The number of replicas that must return their record before a read completes (R).
     pub(super) read: RequiredReplies,
-    /// Replicas that must have a write on disk before it is acknowledged.
+    /// The number of replicas that must have a write on disk before it is acknowledged (W).
     pub(super) write: RequiredReplies,
-    /// Whether fallbacks count like owners: consistency `available`.
+    /// Whether fallbacks count toward the quorum (a sloppy quorum): consistency level `available`.
     pub(super) is_sloppy: bool,
     /// Whether the owners agree on one value by Paxos, as they do in a strong bucket.
     pub(super) is_strong: bool,
-    /// Whether what a read returns must be on a majority before the reply.
+    /// Whether a read's result must be stored on a majority before the reply is sent.
     pub(super) is_atomic: bool,
     /// The bucket's conflict rule when the operation began.
     pub(super) rule: ConflictRule,
 }
 
 impl RequiredReplies {
-    /// The number for a configuration of which `owners` are used and `force_removed` more were force-removed.
+    /// The number of replies required from a configuration with `owners` owners in use and `force_removed`
+    /// force-removed ones.
     ///
-    /// While several configurations are active, `is_raised` makes it a majority at least. A new owner is complete when
-    /// it has merged a majority of each older configuration, so it has what majorities hold and no more: a write to
-    /// fewer, or a read from fewer, could be missed for good.
+    /// While several configurations are active, `is_raised` raises the number to at least a majority. A new owner is
+    /// complete once it has merged a majority of each older configuration, so it is only guaranteed to have data that a
+    /// majority held. With a smaller write or read quorum, a write could be missed permanently.
     pub(super) fn of(self, owners: u8, force_removed: u8, is_raised: bool) -> u8 {
         let majority = majority(usize::from(owners), usize::from(force_removed)) as u8;
         let asked = match self {
@@ -56,10 +57,11 @@ impl RequiredReplies {
 }
 
 impl ResolvedConsistency {
-    /// Resolves `asked` for a bucket with these properties, under a layout with `replicas` slots a partition (N).
+    /// Resolves the requested consistency `asked` against the bucket's properties and the replication factor `replicas`
+    /// (N).
     ///
-    /// The request's r and w take precedence over its level, and both over the bucket's settings. An r or w that N
-    /// allows but that exceeds the number of owners is lowered to it; the receipt shows the lowered number.
+    /// The request's r and w take precedence over its level, and both over the bucket's settings. An r or w that is
+    /// valid for N but exceeds the number of owners is lowered to that number; the receipt shows the lowered value.
     pub(super) fn resolve(asked: &Consistency, bucket: &BucketProperties, replicas: u8) -> Result<Self, Failure> {
         if bucket.conflict_rule == ConflictRule::Strong {
             return Self::strong(asked);

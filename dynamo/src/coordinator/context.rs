@@ -53,8 +53,8 @@ pub(super) struct Shared {
     /// No write uses a witness before this time.
     pub(super) witnesses_resume: Tick,
     pub(super) repair_samples: RepairSamples,
-    /// By partition: its fallbacks while the set of unreachable nodes stays the same. Without this cache, every write
-    /// to a partition without a reachable fallback would search the whole layout.
+    /// The fallbacks of each partition, valid while the set of unreachable nodes is unchanged. Without this cache,
+    /// every write to a partition without a reachable fallback would search the whole layout.
     pub(super) fallbacks: BTreeMap<u32, Vec<NodeIndex>>,
     /// Partition views that are newer than those in the newest layout.
     pub(super) newer_views: ViewCache,
@@ -65,16 +65,17 @@ pub(super) struct Shared {
     pub(super) silences: PeerResponsiveness,
     pub(super) registers: Registers,
     pub(super) role: RegionRole,
-    /// The highest term of the regions that a replica has reported.
+    /// The highest region term that a replica has reported.
     pub(super) reported_term: u64,
     /// The time of the current step.
     pub(super) now: Tick,
-    /// What the current step asks of the driver; empty between steps.
+    /// The effects that the current step emits for the driver; empty between steps.
     pub(super) effects: Vec<Effect>,
-    /// The serial number of the last stage, so that an answer is never taken for one to an operation that had the same
-    /// slot before.
+    /// The serial number of the latest stage. It prevents a late response to a slot's previous operation from being
+    /// matched to the current one.
     serial: u64,
-    /// Operations that have replied and wait for late answers, and the bytes of the records they hold.
+    /// The number of operations that have replied but still await late responses, and the size of the records they
+    /// hold.
     pub(super) awaiting_late_replies: usize,
     pub(super) awaiting_late_replies_bytes: usize,
 }
@@ -82,11 +83,11 @@ pub(super) struct Shared {
 /// The part of an operation's state that does not depend on its stage.
 #[derive(Debug)]
 pub(super) struct OperationState {
-    /// The common part of the ids of its calls in this stage.
+    /// The common prefix of the call IDs in the current stage.
     pub(super) calls: Calls,
     pub(super) request: RequestId,
     pub(super) begun: Tick,
-    /// Hedges and the wait for slow owners count from here. It is `begun`, unless a put has started over.
+    /// The start time for hedging and for the wait for slow owners. Equal to `begun`, unless a put has restarted.
     pub(super) waiting_since: Tick,
     /// The term of the regions in which it began.
     pub(super) term: u64,
@@ -189,8 +190,8 @@ impl Shared {
         self.config.ring.newest()
     }
 
-    /// Installs a new ring. What is known of a node is carried over by its id and not by its index, because a new node
-    /// may have the index of a removed one.
+    /// Installs a new ring. Per-node state is carried over by node ID rather than by index, because a new node may
+    /// reuse the index of a removed one.
     pub(super) fn set_ring(&mut self, me: Option<NodeIndex>, ring: Arc<Ring>) {
         let before = self.config.ring.newest();
         let unreachable = ring.newest().members.iter().zip((0..).map(NodeIndex)).map(|(member, index)| {

@@ -18,8 +18,8 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Adds a timer for the operation of `calls`, which may have several. `alive` reports which operations still exist,
-    /// `living` how many entries they can have together.
+    /// Adds a timer for the operation identified by `calls`, which may have several timers. `alive` reports whether an
+    /// operation still exists, and `living` is the maximum total number of entries of live operations.
     pub(super) fn push(&mut self, due: Tick, calls: Calls, living: usize, alive: impl Fn(Calls) -> bool) {
         if self.heap.len() > 2 * living + DEAD_MIN {
             self.heap.retain(|Reverse((_, calls))| alive(*calls));
@@ -27,7 +27,7 @@ impl Deadlines {
         self.heap.push(Reverse((due, calls)));
     }
 
-    /// The earliest tick. Its operation may have ended, which costs one lookup.
+    /// The earliest deadline. Its operation may have ended already, which only costs one lookup.
     pub(super) fn next(&self) -> Option<Tick> {
         self.heap.peek().map(|Reverse((due, _))| *due)
     }

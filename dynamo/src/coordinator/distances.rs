@@ -8,7 +8,7 @@ use crate::layout::{Layout, MemberState, NodeIndex};
 
 #[derive(Debug)]
 pub(super) struct Distances {
-    /// By node index; 0 for a close node, `None` until it is measured.
+    /// Round-trip times by node index; 0 for a nearby node, `None` until measured.
     round_trips_ms: Vec<Option<u32>>,
     farthest_ms: u32,
 }
@@ -38,7 +38,7 @@ impl Distances {
         self.farthest_ms
     }
 
-    /// The round trip to another node. Until it is measured, the node is assumed to be as far as any.
+    /// The round-trip time to another node. An unmeasured node is assumed to be as far away as the farthest one.
     pub(super) fn to(&self, node: NodeIndex) -> u32 {
         self.round_trips_ms.get(usize::from(node.0)).copied().flatten().unwrap_or(self.farthest_ms)
     }

@@ -61,7 +61,7 @@ fn is_needed(owners: ReplicaSet, quorums: &Quorums) -> bool {
     quorums.verdict(ReplicaSet::NONE, owners.union(quorums.fallbacks())) == Verdict::Lost
 }
 
-/// Whether every other node would refuse for the same reason, so that no fallback can help.
+/// Whether every other node would reject the request for the same reason, so that no fallback can help.
 pub(super) fn is_final(code: ErrorCode) -> bool {
     weight(code) >= weight(ErrorCode::StaleView)
 }
@@ -82,7 +82,8 @@ fn weight(code: ErrorCode) -> u8 {
     }
 }
 
-/// The reason in an answer that does not count. An answer of a kind that was not asked for is a bug of the peer.
+/// The error code for a response that does not count toward the quorum. A response of the wrong kind is a bug in the
+/// peer.
 pub(super) fn reason(answer: &ReplicaReply) -> ErrorCode {
     match answer {
         ReplicaReply::Stale(_) => ErrorCode::StaleView,

@@ -31,18 +31,18 @@ const OWNERS_FOLLOWED_MAX: usize = CONFIGURATIONS_MAX * REPLICAS_MAX as usize;
 
 /// The next node to execute an operation.
 enum ForwardTarget {
-    /// Another one, to which the operation was forwarded.
+    /// Another node, to which the operation was forwarded.
     Other,
-    /// This one: no owner can be reached, and it is the first fallback.
+    /// This node: no owner is reachable, and this node is the first fallback.
     Me,
-    /// No node can be asked.
+    /// No node is available.
     Unavailable,
 }
 
 #[derive(Debug)]
 pub(super) struct ForwardStage {
     untried: ReplicaSet,
-    /// The node that it was last forwarded to.
+    /// The node to which the operation was last forwarded.
     at: ReplicaIndex,
     /// The nodes that have not answered a get yet: several if it was hedged.
     pub(super) awaited_reads: ReplicaSet,
@@ -50,9 +50,10 @@ pub(super) struct ForwardStage {
     can_coordinate: bool,
     /// Whether the write was last forwarded with W = 1, so that this node must confirm the second copy.
     is_witness: bool,
-    /// Whether an owner has refused a deadline that has not passed here, as can happen with a wrong clock in a ring of two.
+    /// Whether an owner rejected the deadline as expired although it has not passed here. A wrong clock in a two-node
+    /// ring can cause this.
     has_other_time: bool,
-    /// Set once that write is acknowledged.
+    /// The witness's read, set once the write forwarded with W = 1 is acknowledged.
     witnessing: Option<Box<WitnessRead>>,
 }
 

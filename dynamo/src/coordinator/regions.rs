@@ -71,14 +71,14 @@ impl OperationState {
         Err(Failure::new(ErrorCode::Unavailable, "the regions changed during the operation; try again"))
     }
 
-    /// Has the replicator start a strong operation again, in whichever region decides.
+    /// Hands a strong operation to the replicator, which restarts it in the region that decides strong keys.
     pub(super) fn hand_over(&mut self, shared: &mut Shared) {
         self.is_answered = true;
         let (request, operation, deadline) = (self.request, Box::new(self.operation.clone()), self.deadline);
         shared.effects.push(Effect::Regions(RegionWork::Forward { request, operation, deadline }));
     }
 
-    /// Reads ignore that level, but a touch does not.
+    /// Whether the operation writes at level `each_quorum`. Reads ignore that level, but a touch does not.
     pub(super) fn writes_at_each_quorum(&self) -> bool {
         let asked = &self.operation.consistency;
         self.writes() && (asked.is_each_quorum() || self.consistency.is_strong && asked.is_settling())

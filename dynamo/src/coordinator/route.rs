@@ -18,11 +18,11 @@ use crate::{
     ring::{ActiveConfiguration, LookupError, Ring},
 };
 
-/// The nodes that an operation uses, each once: the owners in use, then fallbacks as they are needed. If this node is
-/// one of the owners, it comes first. The owners of the newest configuration follow it, then those that only older ones
-/// have, each in the order of the preference list but starting after this node, so that the owners of a partition
-/// spread the reads they send to each other evenly. If this node coordinates as a fallback, it comes before all owners.
-/// Nodes that were force-removed are left out.
+/// The distinct nodes that an operation uses: the owners in use, then fallbacks as needed. If this node is an owner, it
+/// comes first. Next come the owners of the newest configuration, then the owners of older configurations only. Each
+/// group is in preference list order, rotated to start after this node, so that the owners of a partition spread their
+/// reads evenly over each other. If this node coordinates as a fallback, it precedes all owners. Force-removed nodes
+/// are omitted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
     nodes: [NodeIndex; OPERATION_REPLICAS_MAX],
@@ -31,23 +31,23 @@ pub(super) struct Route {
     owners: ReplicaSet,
     /// Whether the first node is this one, which then coordinates.
     is_local: bool,
-    /// Whether this node is an owner, used or not.
+    /// Whether this node is an owner, even one that the operation does not use.
     pub(super) is_member: bool,
-    /// The number of owners of the newest active configuration, used or not.
+    /// The number of owners of the newest active configuration, including unused ones.
     pub(super) owner_count: u8,
     active: u8,
     /// The owners of each active configuration, the newest first.
     configurations: [ReplicaSet; CONFIGURATIONS_MAX],
-    /// How many further owners each active configuration has that were force-removed.
+    /// The number of force-removed owners of each active configuration.
     force_removed: [u8; CONFIGURATIONS_MAX],
     /// The epoch of the newest layout when the route was determined.
     pub(super) epoch: u64,
-    /// The view that every call of the operation carries, and under which its answers count.
+    /// The view sent with every call of the operation. Only responses under this view count.
     pub(super) view: View,
 }
 
 impl Route {
-    /// The route to a stable partition: the first `used` owners in the newest layout, which it has had since the epoch
+    /// The route to a stable partition: its first `used` owners in the newest layout, unchanged since the epoch
     /// `since`.
     pub(super) fn stable(ring: &Ring, me: Option<NodeIndex>, partition: u32, since: u64, used: usize) -> Self {
         let layout = ring.newest();
@@ -57,8 +57,8 @@ impl Route {
         route
     }
 
-    /// The route to the key's owners in every configuration that is active under `view`. If there is one, its first
-    /// `used` owners are used; if there are several, all of their owners.
+    /// The route to the key's owners in every configuration that is active under `view`. With a single configuration,
+    /// its first `used` owners are used; with several, all of their owners.
     pub(super) fn new(
         ring: &Ring,
         me: Option<NodeIndex>,
@@ -317,7 +317,7 @@ impl Route {
         Ok(quorums)
     }
 
-    /// What a read asks of a node: an owner for its record, a fallback for its hints.
+    /// The read request for a node: an owner is asked for its record, a fallback for its hints.
     pub(super) fn read(&self, store_key: StoreKey, replica: ReplicaIndex, ask: Ask) -> ReplicaRequest {
         let action = match ask {
             Ask::Whole if self.owners.contains(replica) => ReplicaAction::Read,

@@ -38,7 +38,7 @@ pub(super) enum Stage {
     /// replace.
     CatchUp(CatchUpStage),
     Write(WriteStage),
-    /// Writes what an atomic read has found to the owners that lack it.
+    /// Writes the result of an atomic read back to the owners that lack it.
     WriteBack(WriteBackStage),
     /// Runs Paxos among the owners, in a strong bucket.
     PaxosRound(PaxosRound),
@@ -75,7 +75,7 @@ impl PendingOperation {
         }
     }
 
-    /// Whether it has this place in the queue of a register.
+    /// Whether the operation holds this position in a register's queue.
     pub(super) fn is_at(&self, place: Place) -> bool {
         matches!(&self.stage, Stage::PaxosRound(round) if round.is_at(place))
     }
@@ -85,7 +85,7 @@ impl PendingOperation {
         round.on_notice(notice, &mut self.state, shared)
     }
 
-    /// Leaves the queue of a register, if it is in one.
+    /// Removes the operation from its register's queue, if it is queued.
     pub(super) fn leave_queue(&mut self, shared: &mut Shared) {
         if let Stage::PaxosRound(round) = &mut self.stage {
             round.leave_queue(&self.state, shared);

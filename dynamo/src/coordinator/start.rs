@@ -63,8 +63,8 @@ pub(super) struct Request {
     pub(super) now_wall_ms: u64,
 }
 
-/// Starts a client's operation in a free slot. `waiting` is the number of other clients that await a reply. After an
-/// error nothing was done, and the slot is still free.
+/// Starts a client's operation in a free slot. `waiting` is the number of other clients that await a reply. On error,
+/// nothing has been done and the slot is still free.
 pub(super) fn begin(
     request: Request,
     slot: usize,

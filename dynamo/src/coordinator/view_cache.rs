@@ -19,7 +19,7 @@ const VIEWS_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct ViewCache {
-    /// By number of prefix bits and prefix. Views that the newest layout covers are never kept.
+    /// Keyed by prefix length in bits, and prefix. Views that the newest layout covers are never cached.
     views: BTreeMap<(u8, u32), View>,
 }
 
@@ -35,7 +35,7 @@ impl ViewCache {
         self.views.get(&(default.bits, partition)).map_or(default, |known| default.join(known))
     }
 
-    /// Adds a view. If the number of partitions has doubled since, it is the view of each child.
+    /// Adds a view. If the number of partitions has since doubled, the view applies to each child partition.
     pub(super) fn raise(&mut self, view: View, ring: &Ring) {
         let layout = ring.newest();
         let doublings = u32::from(layout.partition_bits.saturating_sub(view.bits));

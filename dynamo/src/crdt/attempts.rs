@@ -53,7 +53,7 @@ impl State {
             let mut own = canceled.iter().filter(|canceled| canceled.index == index);
             let Item::Share { since, total } = entry.item else { return own.next().is_none().then(|| entry.clone()) };
             let total = own.clone().fold(total, |total, canceled| total.saturating_sub(canceled.amount));
-            // A removed field must not return as 0.
+            // A removed field must not reappear with the value 0.
             let is_gone = total == entry.latest_reset(field).1 && own.any(|canceled| canceled.dot == entry.dot);
             (!is_gone).then(|| Entry { item: Item::Share { since, total }, ..entry.clone() })
         };
@@ -68,7 +68,7 @@ impl State {
         let with = |status| notes.clone().filter(move |(_, note)| note.status == status);
         let keys = |status| with(status).map(|(_, note)| (note.operation, note.amount)).collect::<BTreeSet<_>>();
         let (removed, folded) = (keys(Status::Removed), keys(Status::Folded));
-        // A busy field has thousands of notes and pending entries, which must not be searched for each of them.
+        // A busy field has thousands of notes and pending entries, so avoid a separate search for each of them.
         let holds_attempts = |(_, entry): &(usize, &Entry)| entry.note().is_none() && entry.retry().is_none();
         let holders = field.iter().enumerate().filter(holds_attempts);
         let removed_at = |entry: &Entry| if entry.is_member() { 0 } else { entry.latest_reset(field).0 };
@@ -87,7 +87,8 @@ impl State {
         let mut counted = BTreeSet::new();
         let has_duplicates = folded.len() < with(Status::Folded).count();
         for (dot, note) in with(Status::Applied).filter(|(_, note)| note.amount.is_none()).chain(with(Status::Folded)) {
-            // A first attempt stands for its retries. A put's does not: two puts may have replaced each other's.
+            // A first attempt supersedes its retries, except for a put: two puts may have overwritten each other's
+            // attempts.
             let is_put = note.amount.is_none() && field[0].field.kind == Kind::Map;
             // Of writers that have folded the same retry concurrently, the first counts it.
             let is_duplicate =

@@ -26,7 +26,7 @@ pub fn for_clients(value: &Bytes) -> Option<Bytes> {
 }
 
 impl State {
-    /// Whether it needs the second format, and so cluster version 4.
+    /// Whether the state needs the second format, and therefore cluster version 4.
     pub(super) fn is_extended(&self) -> bool {
         self.has_trailer() || self.has_extended_items()
     }

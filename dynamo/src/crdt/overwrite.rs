@@ -22,7 +22,7 @@ impl State {
         state.is_some_and(|state| state.is_touch(version) && state.origins.iter().all(|dot| seen.covers(*dot)))
     }
 
-    /// Whether a touch wrote this state as that version. A put may have copied its bytes.
+    /// Whether a touch wrote this state as `version`, as opposed to a put that copied the state's bytes.
     pub(super) fn is_touch(&self, version: &Version) -> bool {
         !self.origins.is_empty() && version.op_id.is_none()
     }
@@ -37,8 +37,9 @@ impl State {
         })
     }
 
-    /// A new state with the value of an encoded one, but without its history. For loading a copy that remembered attempts
-    /// have taken past the size limit. The writer is derived from the bytes, so that two attempts do not add up.
+    /// A new state with the same value as an encoded one, but without its history. Used to load a copy whose remembered
+    /// attempts have pushed it over the size limit. The writer is derived from the bytes, so that two attempts are not
+    /// counted twice.
     pub fn compacted(bytes: &Bytes) -> Option<Bytes> {
         let state = Self::decode(bytes)?;
         let dot = Dot { writer: Writer { id: value_hash(bytes) as u64, birth: 1 }, seq: 1 };
@@ -56,8 +57,8 @@ impl State {
 
     /// Clears this state for a write of `content`.
     ///
-    /// A restore writes an earlier state of the same key, whose entries would count as removed. Its value is therefore
-    /// added again. The writer is derived from the bytes, so that two attempts of the write do not add up.
+    /// A restore writes an earlier state of the same key, whose entries would count as removed, so its value is added
+    /// again. The writer is derived from the bytes, so that two attempts of the write are not counted twice.
     pub fn overwrite(&mut self, content: &version::Content, attempt: &Attempt) -> Result<(), Failure> {
         let restored = content.bytes().and_then(Self::decode).filter(|state| state.is_related(self));
         if let Some(restored) = &restored {
@@ -70,7 +71,7 @@ impl State {
         }
         self.apply(&Update { kind: self.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) }, attempt)?;
         let (Some(restored), version::Content::Value { hash, .. }) = (restored, content) else { return Ok(()) };
-        // Reads join the restored state, too. It must not cover what is left.
+        // Reads also join the restored state, which must not cover the remaining entries.
         let cleared = self.begin(attempt);
         self.entries.iter_mut().for_each(|entry| entry.dot = cleared);
         let id = *hash as u64;

@@ -39,7 +39,7 @@ const KEY_WINDOW_MS: u64 = 30_000;
 /// Clients up to 0.3.0 are not protected by the watermark, so the notes of their retries are kept this much longer.
 const OLD_CLIENT_WINDOW_MS: u64 = 60_000;
 
-/// A checkpoint does not cover other regions, so their attempts are left to them for this long.
+/// A checkpoint does not cover other regions, so their attempts are retained for this long.
 pub(super) const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
 
 /// The reserved lane whose sequence number stores the watermark.
@@ -52,24 +52,28 @@ const NOTES_BYTES_MAX: usize = 512 << 10;
 /// The approximate size of an encoded note, without the name of its field.
 const NOTE_BYTES: usize = 28;
 
-/// How much a state remembers. Resets have no bound: each stays until the share's writer has seen it.
+/// Limits on the history that a state retains. Resets are unbounded: each is kept until the share's writer has seen it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// How long a client may take to retry.
     pub window_ms: u64,
-    /// Lanes whose marks stay although they are settled, so that a quiet key recognizes a retry at any time.
+    /// The number of lanes whose marks are kept even when settled, so that a rarely updated key recognizes a retry at
+    /// any time.
     pub marks: usize,
-    /// The same for the notes of retries.
+    /// The number of notes of retries that are kept even when settled.
     pub settled_notes: usize,
-    /// The same for the notes of idempotency keys, and for those of retries if there are other regions.
+    /// The number of notes of idempotency keys that are kept even when settled. Also applies to notes of retries if
+    /// there are other regions.
     pub notes: usize,
     /// The maximum number of lanes, and likewise of retries, whether settled or not.
     pub attempts_max: usize,
-    /// Later idempotency keys that a key outlasts.
+    /// The number of later idempotency keys that a key survives.
     pub keys: usize,
-    /// Pending entries that one writer keeps of idempotency keys, of bulk updates, or before cluster version 4.
+    /// The number of pending entries that one writer keeps for idempotency keys, for bulk updates, or before cluster
+    /// version 4.
     pub retries: usize,
-    /// Entries of a set beyond two per member. Past this bound, an addition merges the entries of its member.
+    /// The number of entries that a set may have beyond two per member. Past this limit, adding a member merges its
+    /// entries.
     pub duplicates: usize,
 }
 
@@ -78,12 +82,13 @@ pub struct Bounds {
 #[cfg_attr(test, derive(Default))]
 pub struct Checkpoint(Arc<[Dot]>);
 
-/// What an update's coordinator knows that decides what may be forgotten.
+/// Information from an update's coordinator that determines which history the state may discard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     pub bounds: Bounds,
     pub checkpoint: Option<Checkpoint>,
-    /// How long ago the key's fallbacks and former owners were known to hold no attempts. Ages count up to that time.
+    /// How long ago the key's fallbacks and former owners were confirmed to hold no attempts. Ages are measured up to
+    /// that time.
     pub poll_age_ms: u64,
     /// The ring's id, if it is one of several regions.
     pub region: Option<u64>,
@@ -92,7 +97,7 @@ pub struct Retention {
     pub has_idempotency_key: bool,
 }
 
-/// What an update reports to its coordinator.
+/// The retention result that an update reports to its coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retained {
     /// Valid once all owners have confirmed the update. `None` if the state has nothing to forget.
@@ -211,7 +216,7 @@ impl State {
         let fills =
             |retries: &[Retry]| retries.len() >= if is_bulky(retries) { bounds.retries } else { bounds.attempts_max };
         if fills(&retries) {
-            // These are part of the value, and would fill the pool for good.
+            // These are part of the value, and would fill the pool permanently.
             let canceling = self.canceling_operations();
             retries.retain(|retry| !canceling.contains(&retry.operation));
         }

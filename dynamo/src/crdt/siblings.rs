@@ -32,7 +32,7 @@ use crate::{
 /// written concurrently.
 const EXPIRED_KEPT: usize = 3;
 
-/// The state of a key at one time.
+/// The joined CRDT state of a key at a given time.
 #[derive(Debug, Default)]
 pub struct JoinedState {
     pub state: State,
@@ -55,19 +55,19 @@ pub struct JoinedState {
 pub struct Updated {
     pub content: Content,
     pub expires: u64,
-    /// The versions that it does not replace.
+    /// The versions that the update does not replace.
     pub kept: Vec<Version>,
     pub retained: Retained,
 }
 
 impl Object {
-    /// Whether any of its values claims to be a state.
+    /// Whether any of the object's values is marked as a CRDT state.
     pub fn has_state(&self) -> bool {
         self.versions.iter().any(Version::is_state)
     }
 
-    /// The values that a read returns. Concurrent states are one value. It comes first, because a restore can only bring
-    /// back a deleted state with the put that replaces the key.
+    /// The values that a read returns. Concurrent CRDT states are joined into one value. That value comes first,
+    /// because a restore can bring back a deleted state only with the put that replaces the key.
     pub fn siblings(&self, rule: ConflictRule, now: u64) -> Vec<Sibling> {
         let shown = self.present(rule, now);
         // Counted first, so that the list is allocated once: nearly always there is one value.
@@ -87,8 +87,8 @@ impl Object {
         siblings
     }
 
-    /// Whether it has values that have not expired, but a read finds none: they lost to a dead write, or are states that
-    /// empty each other.
+    /// Whether the object has unexpired values although a read finds none: either they lost to a dead write, or they
+    /// are CRDT states whose join is empty.
     pub fn is_hidden(&self, rule: ConflictRule, now: u64) -> bool {
         self.live().any(|version| !version.is_expired(now)) && self.siblings(rule, now).is_empty()
     }

@@ -19,7 +19,8 @@ pub(super) const OFFSET_LANE: u64 = u64::from_be_bytes(*b"\0offset\0");
 /// The low bits of a tick identify its region.
 pub(super) const REGION_MASK: u64 = 0xfff;
 
-/// Ticks that are less far ahead need no offset. Attempts settle that much later, and retries may be refused meanwhile.
+/// A tick that is less than this far ahead needs no offset. Attempts then settle that much later, and retries may be
+/// rejected in the meantime.
 const AHEAD_MS_MAX: u64 = 120_000;
 
 /// With an offset, one update advances the time by at most the longest window. Otherwise replicas whose clocks are
@@ -27,7 +28,7 @@ const AHEAD_MS_MAX: u64 = 120_000;
 const STEP_MS_MAX: u64 = OTHER_REGION_WINDOW_MS;
 
 impl Attempt {
-    /// The tick of its update.
+    /// The tick of this attempt's update, given the state's `last` tick.
     pub(super) fn tick_after(&self, last: u64) -> u64 {
         if self.now == 0 {
             return last.saturating_add(1);
@@ -39,7 +40,7 @@ impl Attempt {
 }
 
 impl State {
-    /// How far its time is ahead of a replica's, which is 0 if unknown.
+    /// How far the state's time is ahead of a replica's time `now`, which is 0 if unknown.
     pub(super) fn offset_from(&self, now: u64) -> u64 {
         if now == 0 || !is_far_ahead(self.tick, now) || bug::is_on(Bug::StateTimeGoesBack) {
             return 0;
@@ -58,7 +59,7 @@ impl State {
         }
     }
 
-    /// What the clock of an attempt's replica showed at a tick. A tick in that clock's past needed no offset.
+    /// Converts a tick to the clock of the attempt's replica. A tick in that clock's past had no offset applied.
     pub(super) fn clock_at(&self, tick: u64, attempt: &Attempt) -> u64 {
         let offset = self.offset();
         if tick <= attempt.now.saturating_sub(offset) { tick } else { tick.saturating_sub(offset) }

@@ -58,9 +58,10 @@ pub enum Change {
 /// One attempt of an update at one replica.
 #[derive(Clone, Debug)]
 pub struct Attempt {
-    /// The replica's writer, with a counter above all that it has used.
+    /// The replica's writer, with a counter higher than any it has used.
     pub dot: version::Dot,
-    /// Distinguishes the writer from its earlier ones, if the state has none of them. The dot's counter will do.
+    /// Distinguishes the writer from its earlier incarnations if the state has none of them. The dot's counter is a
+    /// suitable value.
     pub birth: u64,
     /// [`OpId::NONE`] if the update is never retried.
     pub operation: OpId,
@@ -77,7 +78,7 @@ pub struct Attempt {
 /// The result of an attempt.
 #[derive(Debug)]
 pub struct Applied {
-    /// False if the state already had its operation.
+    /// False if the state already included the operation.
     pub is_new: bool,
     pub retained: Retained,
 }
@@ -247,8 +248,9 @@ impl State {
         Dot { writer, seq }
     }
 
-    /// Drops what no longer has an effect: pending retries that a mark cancels or that have a duplicate, and resets of
-    /// shares that this writer has given up. All writers keep the same duplicate, or each would drop the other's.
+    /// Drops entries that no longer have an effect: pending retries that a mark cancels or that have a duplicate, and
+    /// resets of shares that this writer has abandoned. All writers keep the same duplicate, or each would drop the
+    /// other's.
     fn drop_idle(&mut self, me: Writer) {
         let is_passive = |entry: &Entry| !matches!(entry.item, Item::Pending { .. } | Item::Reset { .. });
         if self.entries.iter().all(is_passive) {
@@ -338,7 +340,7 @@ impl State {
         Ok(())
     }
 
-    /// What is left of a field after its removal: resets of the shares of other writers, and notes. Overwriting a
+    /// The entries that remain after a field is removed: resets of other writers' shares, and notes. Overwriting a
     /// value does not cancel its other attempts, or two retried puts could cancel each other.
     fn remains(&self, field: &[Entry], dot: Dot, is_overwritten: bool) -> Vec<Entry> {
         let remains = |entry: &Entry| match entry.item {

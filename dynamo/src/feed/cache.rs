@@ -4,13 +4,13 @@
 use alloc::collections::BTreeMap;
 use core::mem;
 
-/// A map from hashes that keeps at least its `capacity` latest entries, and at most twice as many.
+/// A map keyed by hash that keeps at least its `capacity` latest entries, and at most twice as many.
 #[derive(Debug)]
 pub(super) struct Cache<V> {
     young: BTreeMap<u128, V>,
     old: BTreeMap<u128, V>,
     capacity: usize,
-    /// Whether it has everything since the feed's last reset.
+    /// Whether the cache has every entry since the feed's last reset.
     pub(super) is_complete: bool,
 }
 

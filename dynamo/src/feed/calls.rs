@@ -44,12 +44,12 @@ const OUTPUT_BYTES_MAX: usize = 2 << 20;
 const ABSENT: u64 = 0;
 
 impl Feed {
-    /// Ends a [`CallKind::Page`]; `None` if it failed.
+    /// Completes a [`CallKind::Page`] call; `page` is `None` if the call failed.
     pub fn on_page(&mut self, node: NodeId, id: u64, page: Option<Page>, now: Tick) {
         let omits_scan = bug::is_on(Bug::FeedScanOmitsLogOwner) && self.sources.keys().next() == Some(&node);
         let Some(source) = self.sources.get_mut(&node) else { return };
         let Some(fetch) = source.fetch.take_if(|fetch| fetch.id == id) else { return };
-        // Under another layout, neither its partitions nor its history would mean the same.
+        // Under another layout, the page's partitions and history would have a different meaning.
         let is_current = |page: &Page| page.epoch == self.layout.epoch || bug::is_on(Bug::FeedEpochAtPassEnd);
         let Some(page) = page.filter(is_current) else { return source.fail(now) };
         if page.has_lost_key || page.takeovers > self.head.takeovers && !self.is_anchoring {

@@ -20,16 +20,16 @@ use crate::{
 
 pub use crate::access::ALL_BUCKETS;
 
-/// The most entries of a page: about 4 MiB with the longest keys.
+/// The maximum number of entries in a page: about 4 MiB with the longest keys.
 pub const PAGE_ENTRIES_MAX: u32 = 4_096;
 
-/// A place in one shard's log, just after an entry. The default is the start.
+/// A position in one shard's log, just after an entry. The default is the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Counts entries from 1.
+    /// The entry's index, starting at 1.
     pub index: u64,
-    /// A random number of the process that wrote the entry. Like a term in Raft, it distinguishes the entry from
-    /// another one with the same index, as in an old copy of the data directory.
+    /// The random ID of the process that wrote the entry. Like a term in Raft, it distinguishes the entry from another
+    /// one with the same index, as in an old copy of the data directory.
     pub run: u64,
 }
 
@@ -50,7 +50,7 @@ pub struct Request {
     /// A bucket, which includes its groups, or [`ALL_BUCKETS`].
     pub bucket: String,
     pub segment: Segment,
-    /// By shard; empty to read from the start.
+    /// The position to read after, by shard; empty to read from the start.
     pub after: Vec<Position>,
     /// With 0, the node reads no entries and reports no gap.
     pub limit: u32,
@@ -58,7 +58,8 @@ pub struct Request {
     pub wait_ms: u32,
     /// The epoch for [`Page::history`]; 0 for none.
     pub since_epoch: u64,
-    /// Lists the records after this key, including tombstones, instead of the log. Zeros stand for the beginning.
+    /// Lists the records after this key, including tombstones, instead of reading the log. An all-zero key starts at
+    /// the beginning.
     pub scan: Option<StoreKey>,
 }
 
@@ -66,27 +67,30 @@ pub struct Request {
 pub struct Page {
     /// The epoch of the node's newest layout.
     pub epoch: u64,
-    /// The partitions of the segment that it owns under that layout and was still receiving before it read the logs.
+    /// The partitions of the segment that the node owns under that layout, and was still receiving before it read the
+    /// logs.
     pub incomplete: Vec<u32>,
-    /// Where a scan continues; `None` at its end. Its entries have no positions, and `end` is taken before them.
+    /// The key at which a scan continues; `None` when it is complete. A scan's entries have no positions, and `end` is
+    /// captured before they are read.
     pub scan: Option<StoreKey>,
     pub history: History,
-    /// For a strong bucket, how often a primary region was removed by force. That can roll keys back without an entry.
+    /// For a strong bucket, the number of times that a primary region was force-removed, which can roll keys back
+    /// without a log entry.
     pub takeovers: u64,
     /// Set if entries after the requested positions are lost. They were stored under configurations up to this epoch.
     /// The page has no entries then, and `next` skips the lost ones.
     pub gap: Option<u64>,
-    /// Whether no other log can make up for the gap: see [`skips_lost_key`].
+    /// Whether no other log can fill the gap: see [`skips_lost_key`].
     pub has_lost_key: bool,
     /// In log order within each shard.
     pub entries: Vec<Entry>,
-    /// By shard: where the next page begins. It also passes entries that the request did not select.
+    /// The start of the next page, by shard. It also advances past entries that the request did not select.
     pub next: Vec<Position>,
     /// By shard: the end of the log.
     pub end: Vec<Position>,
 }
 
-/// What a node knows of a segment's former owners.
+/// A node's information about a segment's former owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum History {
     /// It lacks the layouts, which another node may have.

@@ -32,11 +32,12 @@ pub(super) const WAIT_MS: u64 = 1_000;
 /// How long a pass waits for a node that could avert a reset: longer than a restart takes.
 const RESET_WAIT_MS: u64 = 60_000;
 
-/// The most that one poll adds to that wait. After a longer pause, the consumer was suspended and has asked no node.
+/// The maximum time that one poll adds to that wait. A longer pause means that the consumer was suspended and contacted
+/// no node.
 const WAIT_STEP_MS_MAX: u64 = 2_000;
 
 impl Feed {
-    /// Takes the configurations of a new layout, and abandons the pass.
+    /// Adopts the configurations of a new layout, and abandons the current pass.
     pub(super) fn enter_layout(&mut self) {
         let partitions = self.options.segment.partitions(self.layout.partition_bits);
         self.current = partitions.map(|partition| configuration(&self.layout, partition)).collect();
@@ -55,7 +56,7 @@ impl Feed {
         self.follow_owners();
     }
 
-    /// Reads from the owners of all configurations that matter, and from no other nodes.
+    /// Follows the owners of all relevant configurations, and no other nodes.
     pub(super) fn follow_owners(&mut self) {
         let mut owners: BTreeSet<NodeId> = self.configurations().flat_map(|set| &set.owners).copied().collect();
         if self.earlier.is_none() {
@@ -120,7 +121,8 @@ impl Feed {
         if !self.current.iter().all(|set| self.has_majority(set, &read)) {
             return;
         }
-        // The layout lists a node as leaving until its next change, although it may have been switched off for good.
+        // The layout lists a node as leaving until the next ring change, although the node may have been shut down
+        // permanently.
         let active = self.nodes(|node, _| self.layout.index_of(node).is_some_and(|index| self.layout.is_active(index)));
         let remaining = self.nodes(|node, source| !source.is_down() || active.contains(&node));
         let Some(earlier) = &self.earlier else {

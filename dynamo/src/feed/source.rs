@@ -48,7 +48,7 @@ pub(super) struct Source {
     pub(super) at_end: Option<u64>,
     /// Set when the current pass has processed the whole log: the partitions that the node was still receiving.
     pub(super) reached: Option<Vec<u32>>,
-    /// The pass in which its latest gap was found.
+    /// The pass in which the latest gap in this log was found.
     pub(super) gap_pass: u64,
     pub(super) failures: u32,
     pub(super) retry_at: Tick,

@@ -26,30 +26,32 @@ pub struct Token {
     /// A hash of the name.
     bucket: u64,
     segment: Segment,
-    /// The logs of configurations (sets of owners) that were replaced up to this epoch need not be read any more.
+    /// The logs of configurations (sets of owners) that were replaced up to this epoch no longer need to be read.
     pub epoch: u64,
     /// See [`Page::takeovers`](super::log::Page::takeovers).
     pub(super) takeovers: u64,
-    /// How long the feed has waited for a node that could avert a reset. Brief visits, as over HTTP, add up.
+    /// How long the feed has waited for a node that could avert a reset. It accumulates over short sessions, such as
+    /// HTTP requests.
     pub waited_ms: u64,
-    /// The bucket's conflict rule. Another one changes what reads return, without any entry.
+    /// The bucket's conflict rule. Changing it alters read results without any log entry.
     pub(super) rule: u8,
     /// Whether all owners of `epoch` had received their partitions.
     pub(super) is_stable: bool,
-    /// Between a reset and the end of its scan.
+    /// Set between a reset and the end of its scan.
     pub is_syncing: bool,
     /// A log without a cursor is read from its start.
     pub cursors: BTreeMap<NodeId, Cursor>,
 }
 
-/// How far a node has been read.
+/// The read position in one node's logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// By shard.
     pub positions: Vec<Position>,
     /// The node's records after this key have to be scanned before its log is read.
     pub scan: Option<StoreKey>,
-    /// Entries from configurations up to this epoch were skipped, and other logs have yet to make up for them; or 0.
+    /// Entries from configurations up to this epoch were skipped, and other logs have yet to supply them; 0 if there is
+    /// no gap.
     pub gap: u64,
 }
 

@@ -19,7 +19,7 @@ pub struct Position<'m> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     pub members: u64,
-    /// The other members before the position at which the query starts.
+    /// The number of other members before the position at which the query starts.
     pub ahead: u64,
 }
 
@@ -48,7 +48,7 @@ impl<'m> Position<'m> {
         [&self.order.to_be_bytes(), self.member].concat().into()
     }
 
-    /// Too few bytes stand for the top.
+    /// Decodes a position. Input that is too short denotes the top of the ranking.
     pub fn decode(bytes: &'m [u8]) -> Self {
         let (order, member) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
         Self { order: u64::from_be_bytes(*order), member }
@@ -60,7 +60,7 @@ impl TopPage {
         Self { range: range.clone(), ..Self::default() }
     }
 
-    /// Takes [`Merged::unanimous`](super::Merged::unanimous) of each round.
+    /// Records the [`Merged::unanimous`](super::Merged::unanimous) members of each round.
     pub fn expect(&mut self, members: Vec<Bytes>) {
         match &mut self.expected {
             Some(expected) if self.is_restarted => expected.retain(|member| members.binary_search(member).is_ok()),
@@ -75,7 +75,7 @@ impl TopPage {
         self.is_restarted = true;
     }
 
-    /// The positions of the expected members, and of the best others up to `limit` in all.
+    /// The positions of the expected members, plus those of the best other members, up to `limit` in total.
     pub fn with_expected(&self, limit: usize) -> Vec<Bytes> {
         let is_expected = |it: &Bytes| self.expected.iter().flatten().any(|name| name == Position::decode(it).member);
         let mut positions = self.up_to(None);

@@ -11,7 +11,8 @@ use crate::{
     version::Object,
 };
 
-/// The most items that one request skips. The owner reads each record, and must finish well within a timeout.
+/// The maximum number of items that one request skips. The owner reads each record, and must finish well within a
+/// timeout.
 pub const SKIP_MAX: usize = 10_000;
 
 /// The items that an owner has skipped.

@@ -64,7 +64,8 @@ fn select(query: &Query, records: &[Stored]) -> OwnerList {
     selection.finish()
 }
 
-/// Pages through a range as a client does. Each owner has a limit of its own, and the read finds what `is_found`.
+/// Pages through a range as a client does. Each owner has its own limit, and `is_found` determines which items the read
+/// finds.
 fn list(mut query: Query, owners: &[(usize, Vec<Stored>)], is_found: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
     let mut listed = Vec::new();
     loop {

@@ -14,8 +14,8 @@ use crate::{
     replica::{ReplicaReply, StoredRecord},
 };
 
-/// Answers a peer's `ReadHint` from one snapshot: the hints of the key for all targets. `is_aside` means that one of
-/// them was unreadable and set aside, so that the others are incomplete.
+/// Serves a peer's `ReadHint` from one snapshot, returning the key's hints for all targets. `is_aside` means that one
+/// of them was unreadable and quarantined, so the rest are incomplete.
 pub fn answer_read(
     view: &View,
     store_key: &StoreKey,
@@ -62,7 +62,7 @@ pub(super) fn combine(store_key: &StoreKey, hints: Vec<StoredRecord>) -> Result<
     Ok(Some(combined))
 }
 
-/// The error for an operation whose view is not of the key's partition.
+/// The error for an operation whose view does not match the key's partition.
 pub(super) fn misplaced() -> Failure {
     Failure::new(ErrorCode::InvalidRequest, "the view does not belong to the key's partition; nothing was done")
 }

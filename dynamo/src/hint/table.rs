@@ -36,8 +36,8 @@ use crate::{
 #[derive(Debug)]
 pub struct HintTable {
     actors: Actors,
-    /// The usage of each target that has hints, as committed or as the open batch has changed it; `None` until it has
-    /// been read, and again after a batch was aborted.
+    /// The usage of each target that has hints, including the changes of the open batch. `None` until it has been
+    /// loaded, and again after a batch is aborted.
     usages: Option<BTreeMap<NodeId, HintUsage>>,
     limits: Limits,
     bounds: HintBounds,
@@ -50,14 +50,14 @@ struct Work<'w, R> {
     key: HintKey,
 }
 
-/// The hint was unreadable and has been set aside.
+/// The hint was unreadable and has been quarantined.
 struct Unreadable;
 
 /// The result of a lookup, or an error of the store.
 type Found<T, E> = Result<Result<T, Unreadable>, E>;
 
 impl HintTable {
-    /// `nonce` is randomness drawn for this process start alone; the actors under which this node mints as a fallback
+    /// `nonce` must be fresh randomness for this process start. The actors under which this node mints as a fallback
     /// are derived from it.
     pub fn new(nonce: Nonce, limits: Limits, bounds: HintBounds) -> Self {
         Self { actors: Actors::new(nonce), usages: None, limits, bounds }

@@ -22,14 +22,13 @@ const FORMAT: u8 = 1;
 pub struct HintUsage {
     /// The number of hints.
     pub records: u64,
-    /// Their bytes, keys included.
+    /// Their size in bytes, including keys.
     pub bytes: u64,
-    /// The hashes of their keys, added up modulo 2^64. Contents are left out so that an unreadable hint can be
-    /// subtracted.
+    /// The sum of their keys' hashes, modulo 2^64. Contents are excluded so that an unreadable hint can be subtracted.
     pub names: u64,
 }
 
-/// Why an encoded row can't be used. Unknown hints may be missing then.
+/// Why an encoded row is unusable. In that case, an unknown set of hints may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsageError {
     /// Its length or its checksum is wrong, or it belongs to another node.
@@ -94,7 +93,7 @@ impl HintUsage {
     }
 }
 
-/// What a hint counts towards the limits.
+/// The number of bytes that a hint counts towards the limits.
 fn cost_bytes(record_bytes: usize) -> u64 {
     (HINT_KEY_BYTES + record_bytes) as u64
 }

@@ -35,21 +35,21 @@ pub enum Action {
 /// A client that waits for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// Random, and the same in all its attempts.
+    /// A random ID, the same in all of the waiter's attempts.
     pub id: u64,
     pub waited_ms: u32,
-    /// How much longer it will wait before it times out.
+    /// The time remaining until the waiter times out.
     pub patience_ms: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Increment {
     pub by: i64,
-    /// A sum further from zero is refused; 0 for no limit.
+    /// The maximum absolute value of the sum, beyond which the increment is rejected; 0 for no limit.
     pub magnitude_max: u64,
-    /// Whether the action's time to live replaces that of an existing number. Otherwise it applies only to a new one.
+    /// Whether the action's TTL replaces that of an existing number. Otherwise it applies only to a new number.
     pub resets_ttl: bool,
-    /// The lowest and the highest sum that is allowed. Any other is a conflict.
+    /// The lowest and highest allowed sum. A sum outside this range is a conflict.
     pub bounds: Option<(i64, i64)>,
 }
 
@@ -79,7 +79,7 @@ impl Action {
         }
     }
 
-    /// The value or the changes that it carries.
+    /// The value or the changes that the action carries.
     #[inline]
     pub fn payload(&self) -> &[u8] {
         match self {

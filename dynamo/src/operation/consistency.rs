@@ -6,7 +6,7 @@ use crate::layout::{Layout, Level};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Consistency {
-    /// The consistency level; `None` for the bucket's.
+    /// The consistency level; `None` for the bucket's default.
     pub level: Option<Level>,
     pub r: ReadQuorum,
     pub w: WriteQuorum,
@@ -79,8 +79,9 @@ impl Consistency {
         self.r == ReadQuorum::Atomic
     }
 
-    /// Changes the level. `atomic` consists of two fields, which may be set one by one, and so remains at `quorum`.
-    /// `each_quorum` does not: a caller must be able to fall back to `quorum` while a region is unreachable.
+    /// Changes the level. `atomic` consists of two fields that may be set separately, so it is preserved when the level
+    /// is set to `quorum`. `each_quorum` is not preserved: a caller must be able to fall back to `quorum` while a
+    /// region is unreachable.
     pub fn set_level(&mut self, level: Level) {
         self.level = Some(level);
         if self.is_atomic() && level != Level::Quorum {
@@ -147,8 +148,8 @@ impl Consistency {
         self.level = Some(if is_raised || count > COUNT_IN_MAJORITY_MAX { Level::All } else { Level::Quorum });
     }
 
-    /// What a task that covers many buckets asks for in this one: strong buckets decide by majorities alone, and refuse
-    /// anything else but `each_quorum`.
+    /// The consistency that a multi-bucket task requests in this bucket. Strong buckets always decide by majority, and
+    /// reject any other setting except `each_quorum`.
     #[must_use]
     pub fn in_bucket(self, name: &[u8], layout: &Layout) -> Self {
         let is_strong = core::str::from_utf8(name).is_ok_and(|name| layout.is_strong(name));

@@ -18,7 +18,8 @@ pub type Contents = Option<u128>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadAnswer {
-    /// Its verified record, a digest that confirms one, or that it has none. Only this counts towards R.
+    /// The replica's verified record, a digest that confirms a record, or the response that it has none. Only this
+    /// counts towards R.
     Record(Contents),
     /// A digest requested for read repair. Shows whether the replica is behind, and never counts towards R.
     Digest(Contents),
@@ -36,8 +37,8 @@ pub struct ReadTally {
     absent: ReplicaSet,
     /// The first contents reported. In the best case all replicas agree, and `others` stays empty.
     first: Group,
-    /// Other contents. They are kept after their last replica was repaired, so that a late digest finds them already
-    /// read.
+    /// Any other contents reported. An entry is kept after its last replica is repaired, so that a late digest is
+    /// recognized as already read.
     others: Vec<Group>,
 }
 
@@ -68,8 +69,8 @@ impl ReadTally {
         self.quorums.admit(fallback);
     }
 
-    /// The replicas to ask for their record now, so that every configuration can reach its quorum: R of them at the
-    /// start, later one more for each that failed. They count as asked from then on.
+    /// The replicas to ask for their record now, so that every configuration can reach its quorum: initially R, and
+    /// later one more for each failure. Marks them as asked.
     pub fn next_readers(&mut self) -> ReplicaSet {
         let hopeful = self.reading.without(self.failed).union(self.read);
         let chosen = self.quorums.lacking(hopeful, self.failed);

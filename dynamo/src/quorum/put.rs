@@ -11,7 +11,7 @@ use crate::layout::View;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteAnswer {
     Durable,
-    /// It is certainly not stored there: it was not sent, or it was refused.
+    /// The write is definitely not stored on the replica: it was not sent, or was rejected.
     Refused,
     Unknown,
 }
@@ -40,16 +40,15 @@ impl WriteTally {
         self.quorums.admit(fallback);
     }
 
-    /// The replicas to send the version to now: all that can be reached and were not asked yet. They count as asked
-    /// from then on.
+    /// The replicas to send the version to now: all reachable ones that were not asked yet. Marks them as asked.
     pub fn next_replicas(&mut self) -> ReplicaSet {
         let chosen = self.quorums.replicas().without(self.asked).without(self.refused);
         self.asked = self.asked.union(chosen);
         chosen
     }
 
-    /// Counts a replica's result, given under the view `under`. Returns false if it does not count: another view, or a
-    /// replica that was not asked. A replica that is durable stays so.
+    /// Counts a replica's result, given under the view `under`. Returns false if the result is ignored, because the
+    /// view differs or the replica was not asked. Once a replica is counted as durable, it stays durable.
     pub fn on_reply(&mut self, replica: ReplicaIndex, under: View, answer: WriteAnswer) -> bool {
         if under != self.quorums.view() || !self.asked.contains(replica) {
             return false;
@@ -74,7 +73,8 @@ impl WriteTally {
         }
     }
 
-    /// Whether W replicas have the write, even if the coordinator's own commit has not ended. Decides at the deadline.
+    /// Whether W replicas have the write, even if the coordinator's own commit is still in flight. Determines the
+    /// result at the deadline.
     pub fn is_durable(&self) -> bool {
         self.quorums.verdict(self.durable, ReplicaSet::NONE) == Verdict::Reached
     }
@@ -83,7 +83,7 @@ impl WriteTally {
         !self.asked.without(self.refused.without(self.unclear)).is_empty()
     }
 
-    /// The owners that are not known to have the write. They need a hint if they do not answer any more.
+    /// The owners that are not known to have the write. They need a hint unless they still respond.
     pub fn repairs(&self) -> ReplicaSet {
         self.quorums.replicas().without(self.quorums.fallbacks()).without(self.durable)
     }

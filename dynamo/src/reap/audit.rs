@@ -35,7 +35,7 @@ use crate::{
 const POLL_MS_MIN: u64 = 5;
 const POLL_MS_MAX: u64 = 250;
 
-/// How long a node may take for a step that most have finished, before it counts as absent. Its disk may hang.
+/// How long a node may take for a step that most nodes have finished, before it counts as absent. Its disk may be hung.
 const STRAGGLER_MS: u64 = 600_000;
 
 /// The maximum number of absent nodes, whose list is sent to every node. This many already block reaping in three
@@ -61,10 +61,10 @@ pub struct AuditPlan {
 pub struct Blocked {
     /// The nodes that did not answer, or failed.
     pub nodes: Vec<NodeIndex>,
-    /// The error of the first.
+    /// The first of those nodes' errors.
     pub failure: Box<Failure>,
-    /// A replaced node that may be locked out if this lasts: no other node is away, since an acknowledged write could
-    /// be on just those two, and no partition is moving.
+    /// A replaced node that may be locked out if the blockage persists. Set only if no partition is moving and no other
+    /// node is absent, since an acknowledged write could be on just those two nodes.
     pub may_lock_out: Option<NodeId>,
 }
 
@@ -75,7 +75,7 @@ pub struct Audit {
     role: RegionRole,
     is_barrier: bool,
     departures: Arc<Departures>,
-    /// Above the marks of all nodes and clearances; `None` below cluster version 4.
+    /// The audit's number, higher than the marks of all nodes and clearances; `None` below cluster version 4.
     number: Option<u64>,
     custody: Custody,
     custody_term: Option<u64>,
@@ -160,7 +160,7 @@ impl Audit {
         Self { is_barrier: true, ..self }
     }
 
-    /// What a completed audit has noted, for a ring with this number of partition bits.
+    /// The notes of a completed audit, rescaled for a ring with this number of partition bits.
     pub fn notes(&self, bits: u8) -> Notes {
         self.notes.rescaled(self.ring.newest().partition_bits, bits.min(PARTITION_BITS_MAX))
     }
@@ -181,7 +181,8 @@ impl Audit {
         }
     }
 
-    /// What each absent node blocks. `None` if that is unknown for some, because their failures ended the audit.
+    /// The partitions that each absent node blocks. `None` if that is unknown for some nodes, because their failures
+    /// ended the audit.
     pub fn blockers(&self) -> Option<BTreeMap<NodeId, BTreeSet<u32>>> {
         let blockers = self.absent.keys().map(|node| (self.id(*node), BTreeSet::from_iter(self.blocked_by(*node))));
         self.knows_all_absent().then(|| blockers.collect())

@@ -41,23 +41,24 @@ pub type Held = Option<BTreeSet<u32>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Clearances {
-    /// The [`custody_term`] under which they hold.
+    /// The [`custody_term`] under which the clearances are valid.
     term: u64,
     /// The layout that node indexes and partitions refer to.
     pub epoch: u64,
-    /// The audit that wrote the table. It has cleared all active members without strays, but for the exceptions.
+    /// The number of the audit that wrote the table. That audit cleared all active members with no strays, apart from
+    /// the listed exceptions.
     pub(super) number: u64,
     exceptions: BTreeMap<NodeIndex, Clearance>,
 }
 
-/// The default is that of a node that was never cleared.
+/// The data that one node may hold. The default value describes a node that was never cleared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Clearance {
-    /// The node's calls with a lower mark may have records of any partition.
+    /// Calls from the node with a lower mark than this may carry records of any partition.
     pub(super) number: u64,
-    /// It may hold what has been in its custody since this layout.
+    /// The node may hold any partition that has been in its custody since the layout with this epoch.
     pub(super) epoch: u64,
-    /// What it may hold besides.
+    /// The partitions that the node may hold in addition (its strays).
     pub(super) strays: Held,
 }
 
@@ -71,8 +72,8 @@ pub fn custody_term(layout: &Layout, settings: &Settings, role: RegionRole) -> O
 }
 
 impl Clearances {
-    /// `nodes` must include every active member. `held` is all that the absent ones may hold, which replaces their strays
-    /// and old layouts if it fits. Both may include partitions in a node's custody.
+    /// `nodes` must include every active member. `held` lists everything that the absent nodes may hold; if it fits, it
+    /// replaces their strays and old layouts. Both may include partitions in a node's custody.
     pub(super) fn new(
         (term, number): (u64, u64),
         layout: &Layout,

@@ -69,7 +69,7 @@ impl Request {
         writer.0
     }
 
-    /// Total: any bytes give a request or an error.
+    /// Never panics: any input yields a request or an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader(bytes);
         let request = match reader.u8()? {

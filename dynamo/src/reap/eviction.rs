@@ -38,16 +38,16 @@ const READ_WEIGHT: u64 = 4;
 /// A cache may overshoot by its quota, or by this much: the writes of the seconds that an audit takes.
 const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
 
-/// A sample ends at either bound. Reading it takes some milliseconds, for which writes may wait.
+/// A sample ends when it reaches either limit. Reading it takes a few milliseconds, during which writes may wait.
 const SAMPLE_ENTRIES_MAX: usize = 4_096;
 const SAMPLE_BYTES_MAX: u64 = 64 << 20;
 
-/// A sample that is only a part of the cache gives up at most this share. Another owner may have thinned it already, and left
-/// only hot entries.
+/// The maximum percentage that is evicted from a sample that covers only part of the cache. Another owner may already
+/// have evicted from that part, leaving only hot entries.
 const PARTIAL_SAMPLE_PERCENT: u64 = 20;
 
-/// The owners evict a large excess in at least this many rounds. If one of them stalls, the others evict its share by their
-/// own rankings, and its last batch then takes entries that they have spared.
+/// The owners evict a large excess in at least this many rounds. If one owner stalls, the others evict its share by
+/// their own rankings, and its last batch then evicts entries that they chose to keep.
 const ROUNDS_MIN: u64 = 8;
 
 /// A tombstone also needs an entry in the expiry index, so deleting a shorter value frees no space.
@@ -56,27 +56,27 @@ const FREEING_BYTES_MIN: u64 = 128;
 /// With correct clocks, only a retry is dated in the future, and by at most about half of this.
 const MISDATED_MS: u64 = 120_000;
 
-/// What a cache takes on one node.
+/// The space that a cache bucket uses on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheSize {
     pub entry_bytes: u64,
     pub tombstone_bytes: u64,
 }
 
-/// What a node has seen of the reads of an entry since its last write.
+/// The reads of an entry that a node has seen since the entry's last write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reads {
-    /// The time since the last one.
+    /// The time since the last read.
     pub idle_ms: u64,
     /// From 1 to [`Self::COUNT_MAX`].
     pub count: u8,
 }
 
-/// The share of a cache's entries of which a node has seen a read. Clients may prefer one owner, and the others would
-/// evict hot entries, so the best informed owner starts first.
+/// The fraction of a cache's entries for which a node has seen a read. Clients may prefer one owner, in which case the
+/// others would evict hot entries, so the owner with the best coverage starts evicting first.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadCoverage {
-    /// By how many thousandths of the quota this node starts late.
+    /// How much later this node starts evicting, in thousandths of the quota.
     delay: u64,
 }
 

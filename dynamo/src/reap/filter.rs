@@ -55,7 +55,8 @@ pub enum Purpose {
     Strip,
     /// Expired values of strong keys, which only a round of consensus can strip.
     StripStrong,
-    /// Dead strong keys with an abandoned promise, which no audit removes until a round has outbid it.
+    /// Dead strong keys with an abandoned promise. No audit removes them until a round with a higher ballot has
+    /// superseded the promise.
     Settle,
 }
 
@@ -74,9 +75,10 @@ pub struct Filter {
 pub struct Candidate {
     pub store_key: StoreKey,
     pub digest: u128,
-    /// What removing or stripping it frees.
+    /// The number of bytes freed by removing or stripping the record.
     pub bytes: u64,
-    /// Whether the record stays. Then `digest` is its [`Object::pins_digest`], or its inverted digest if it is hidden.
+    /// Whether the record is kept. If so, `digest` is its [`Object::pins_digest`], or its inverted digest if it is
+    /// hidden.
     pub is_live: bool,
     pub demotion: Demotion,
     /// A dead strong key that no majority is known to have accepted. Repair alone can spread a failed write, and
@@ -84,7 +86,8 @@ pub struct Candidate {
     pub needs_votes: bool,
 }
 
-/// What an owner confirms only if it has accepted the register with this digest, not just copied it.
+/// A derived digest that an owner confirms only if it has accepted the register with `digest`, rather than merely
+/// copied it.
 pub(super) fn accepted_digest(digest: u128) -> u128 {
     digest ^ 1
 }
@@ -219,7 +222,8 @@ impl Filter {
     }
 }
 
-/// Of a dead object. A register without a version holds only a promise, or stands for a removed record.
+/// Whether a dead object includes a delete. A register without a version holds only a promise, or is a placeholder for
+/// a removed record.
 fn has_delete(object: &Object) -> bool {
     let is_register = object.register.is_some();
     let written = if is_register && object.seen_value().context.is_empty() { &[][..] } else { &object.versions };

@@ -22,12 +22,12 @@ const _: () = assert!(KEY_BITS == PARTITION_BITS_MAX as u32 + 3);
 /// A superset of the noted keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
-    /// Differs between audits, so that the next one removes the keys that this one keeps needlessly.
+    /// Differs between audits, so that the next audit removes the keys that this one keeps as false positives.
     pub(super) salt: u64,
     /// The words of the bitmap that are not zero.
     pub(super) words: BTreeMap<u32, u64>,
     pub(super) partitions: BTreeSet<u32>,
-    /// Where keys are added. It is not sent.
+    /// Selects the bitmap to which keys are added. Not serialized.
     pub(super) is_ordered: bool,
 }
 
@@ -46,7 +46,7 @@ impl Notes {
         *self.words.entry(word).or_default() |= bit;
     }
 
-    /// Adds the notes of the same audit from elsewhere.
+    /// Merges in other notes from the same audit.
     pub fn join(&mut self, other: &Self) {
         for (word, bits) in &other.words {
             *self.words.entry(*word).or_default() |= bits;
@@ -60,7 +60,7 @@ impl Notes {
         Self { partitions: self.partitions.iter().flat_map(parts).collect(), ..self.clone() }
     }
 
-    /// What concerns these partitions of a ring with `bits`.
+    /// The subset of the notes for these partitions, in a ring with `bits` partition bits.
     pub(super) fn only(&self, partitions: &[u32], bits: u8) -> Self {
         let (whole, others): (BTreeSet<u32>, _) = partitions.iter().partition(|at| self.partitions.contains(at));
         let ranges = others.iter().map(|at| rescale(*at, bits, WORD_BITS));
@@ -69,7 +69,7 @@ impl Notes {
         Self { words: words.collect(), partitions: whole, ..Self::new(self.salt) }
     }
 
-    /// The partitions that have anything noted; `None` if that is unknown.
+    /// The partitions that have any notes; `None` if that is unknown.
     pub(super) fn touched(&self, bits: u8) -> Option<BTreeSet<u32>> {
         let mut partitions: BTreeSet<u32> = self.partitions.range(..1 << bits).copied().collect();
         for (at, word) in &self.words {
@@ -79,7 +79,7 @@ impl Notes {
         Some(partitions)
     }
 
-    /// Notes the partitions that are blocked anyway instead of their keys.
+    /// For partitions that are blocked anyway, notes the whole partition instead of its keys.
     pub(super) fn condense(&mut self, bits: u8, is_blocked: impl Fn(u32) -> bool) {
         let Some(touched) = self.touched(bits) else { return };
         self.partitions.extend(touched.iter().filter(|at| is_blocked(**at)));

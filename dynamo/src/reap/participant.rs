@@ -21,8 +21,8 @@ use crate::{
 /// The lowest audit number. It is above any mark that merely counts drains, since those counts are not stored.
 pub(super) const NUMBER_MIN: u64 = 1 << 32;
 
-/// The cluster setting that holds the mark with which a node starts. Any number that is at least its last mark will do,
-/// so nodes share the highest.
+/// The cluster setting that holds a node's initial mark. Any number at least as high as its last mark is valid, so
+/// nodes share the highest.
 const SETTING_MARK: &str = "audit.mark";
 
 /// Marks are reserved in blocks, so that few audits write the settings.
@@ -49,10 +49,10 @@ pub struct NodeState<'n> {
     pub wall_ms: u64,
 }
 
-/// Work for the driver, which reports its end to [`Participant::finish`].
+/// A job for the driver, which reports its completion to [`Participant::finish`].
 #[derive(Debug)]
 pub enum Job {
-    /// Run it to its end: [`JobResult::Swept`].
+    /// Run the sweep to completion: [`JobResult::Swept`].
     Sweep(Box<Sweep>),
     /// From now on, add the key of every hint operation that is submitted to a copy of these empty notes. Then wait until
     /// the operations that were submitted earlier are committed, and list the keys of all hints: [`JobResult::Noted`].
@@ -63,7 +63,7 @@ pub enum Job {
     /// Wait until every write that was admitted before the audit fence is committed. Then stop noting hint operations,
     /// and return their keys: [`JobResult::Noted`].
     Flush,
-    /// Run it to its end: [`JobResult::Released`].
+    /// Run the release to completion: [`JobResult::Released`].
     Release(Release),
 }
 

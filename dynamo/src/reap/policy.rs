@@ -23,15 +23,15 @@ const AUDITS_PER_GRACE: u64 = 6;
 const INTERVAL_MS_MIN: u64 = 250;
 const INTERVAL_MS_MAX: u64 = 600_000;
 
-/// Audits that must be missed before values are stripped. Stripped records have to be synced to the absent node, which
-/// a restart does not justify.
+/// The number of audits that must be missed before values are stripped. Stripped records have to be synced to the
+/// absent node, which is not worthwhile for a mere restart.
 const MISSED_AUDITS: u64 = 3;
 
 /// The grace period for stripping on a node that refuses writes for lack of space. A stripped version still recognizes
 /// its retries, so this only has to cover ordinary clock skew.
 const STRIP_GRACE_MS: u64 = 1_000;
 
-/// The grace period for removing its expired keys: a client's default timeout.
+/// The grace period for removing expired keys on such a full node: a client's default timeout.
 const FULL_GRACE_MS: u64 = 5_000;
 
 /// The grace period of a cache's tombstones when they crowd out its entries. Write fences and floors stop late attempts
@@ -47,7 +47,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// `None` if automatic reaping is off, or the cluster version does not have it.
+    /// `None` if automatic reaping is off, or the cluster version does not support it.
     pub fn of(settings: &Settings) -> Option<Self> {
         let after_ms = Self::duration_ms(settings, SETTING_AFTER, AFTER_MS_DEFAULT)?;
         let lock_out_after_ms = Self::duration_ms(settings, SETTING_LOCK_OUT_AFTER, LOCK_OUT_AFTER_MS_DEFAULT);

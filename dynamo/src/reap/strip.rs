@@ -20,7 +20,7 @@ use crate::{
     region_role::RegionRole,
 };
 
-/// How many nodes are asked for the time, this one included: some will answer even if a zone is down.
+/// The number of nodes asked for the time, including this one: enough that some respond even if a zone is down.
 const CLOCKS_MAX: usize = 9;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub struct Strip {
     /// The other nodes to ask for the time.
     peers: Vec<NodeIndex>,
     horizon: Option<Horizon>,
-    /// The partitions that are left, the current one first.
+    /// The remaining partitions, starting with the current one.
     views: VecDeque<View>,
     after: Option<StoreKey>,
     /// The records that are being stripped.
@@ -87,7 +87,7 @@ impl Strip {
         Ok(Horizon::agreed(clocks_ms, self.grace_ms))
     }
 
-    /// Takes the answer to a scan or a write, and returns the write that follows.
+    /// Handles the response to a scan or a write, and returns the next write.
     fn take(&mut self, answer: Answer, clock: u64) -> Result<Option<Ask>, Failure> {
         if let Answer::Page { candidates, next } = answer {
             (self.page, self.after, self.is_asking) = (candidates, next, self.is_linked);

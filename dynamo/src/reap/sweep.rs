@@ -25,7 +25,8 @@ use crate::{
 /// The maximum number of records in one scan or request.
 pub const PAGE_RECORDS_MAX: usize = 1_024;
 
-/// Records that are removed in one commit. Clients' writes may wait behind it for about a millisecond.
+/// The maximum number of records removed in one commit. Client writes may wait behind that commit for about a
+/// millisecond.
 const REMOVE_RECORDS_MAX: usize = 256;
 
 /// The maximum number of records that a node lists in one audit, which take 16 MiB. The leader immediately starts
@@ -36,7 +37,7 @@ const LISTED_MAX: usize = 1 << 18;
 pub struct Sweep {
     me: Option<NodeIndex>,
     filter: Filter,
-    /// The partitions that are left, the current one first.
+    /// The remaining partitions, starting with the current one.
     partitions: VecDeque<Batch>,
     /// Where the scan of the current partition continues.
     after: Option<StoreKey>,
@@ -46,7 +47,7 @@ pub struct Sweep {
     /// Live records have a limit of their own, so that pins never keep a sweep from reaching the dead ones.
     listed_live: usize,
     listed_max: usize,
-    /// Whether an owner that fails only ends the sweep of its own partitions.
+    /// Whether an owner's failure ends the sweep of only that owner's partitions.
     tolerates_absence: bool,
     swept: Swept,
 }
@@ -55,9 +56,10 @@ pub struct Sweep {
 #[derive(Debug, Default)]
 pub struct Swept {
     pub tally: Tally,
-    /// Partitions whose owners differ in a dead record. The driver syncs them, so that the next audit can remove it.
+    /// Partitions whose owners disagree on a dead record. The driver syncs them, so that the next audit can remove the
+    /// record.
     pub differing: Vec<u32>,
-    /// Whether it stopped before it had seen every dead record.
+    /// Whether the sweep stopped before it had seen every dead record.
     pub is_partial: bool,
     clock: u64,
     batches: Vec<Batch>,
@@ -70,7 +72,7 @@ pub struct Release {
     is_linked: bool,
     clock: u64,
     notes: Arc<Notes>,
-    /// The current one first.
+    /// The remaining batches, starting with the current one.
     batches: VecDeque<Batch>,
     /// Whether the owners were asked to confirm the current batch again.
     is_confirming: bool,
@@ -137,13 +139,13 @@ impl Sweep {
         Self { tolerates_absence, ..self }
     }
 
-    /// The same with a lower limit of listed records.
+    /// Lowers the limit on listed records.
     #[must_use]
     pub fn with_limit(self, listed_max: usize) -> Self {
         Self { listed_max: listed_max.min(LISTED_MAX), ..self }
     }
 
-    /// The same with hidden records and demotions, which owners support from cluster version 4 on.
+    /// Includes hidden records and demotions, which owners support from cluster version 4 on.
     #[must_use]
     pub fn with_rules(self, rules: Option<Arc<Layout>>) -> Self {
         Self { filter: Filter { rules, ..self.filter }, ..self }

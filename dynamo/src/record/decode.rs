@@ -57,8 +57,8 @@ pub(crate) fn read(address: &Address, bytes: &Bytes) -> Result<(Object, u128), R
     if is_of_address { Ok((object, digest)) } else { Err(RecordError::OtherKey) }
 }
 
-/// Decodes what a get returns from the verified record of `address`. The object lacks its overwritten operations, so it
-/// must not be merged or stored.
+/// Decodes the versions that a get returns from the verified record of `address`. The object lacks its overwritten
+/// operations, so it must not be merged or stored.
 pub(crate) fn read_versions(address: &Address, bytes: &Bytes) -> Option<Object> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
     let is_of_address = parts.bucket == address.bucket && parts.key == address.key;
@@ -85,7 +85,8 @@ pub fn summary<'r>(store_key: &StoreKey, bytes: &'r [u8]) -> Result<Summary<'r>,
 }
 
 /// The digest in a record's header, and whether the record has no live version. Neither verifies the record nor reads
-/// its values: for reading very many records whose sum of digests is known. `None` if its counts exceed its length.
+/// its values, so it suits bulk scans of records whose sum of digests is known. `None` if the header's counts exceed
+/// the record's length.
 pub fn outline(bytes: &[u8]) -> Option<(u128, bool)> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
     let (mut is_deleted, mut rest) = (true, parts.versions);

@@ -54,7 +54,7 @@ pub fn split<'r>(record: &'r [u8], buffer: &'r mut Vec<u8>) -> Option<Split<'r>>
     (record[0] == FORMAT).then_some(Split { head, values, bucket, key, acceptor })
 }
 
-/// Replaces the content of `packed` by the dense form of a record; `None` if it has none and is stored as it is.
+/// Overwrites `packed` with the packed form of a record; `None` if the record can't be packed and is stored as is.
 pub fn pack<'p>(record: &[u8], packed: &'p mut Vec<u8>) -> Option<&'p [u8]> {
     pack_within(record, packed, RECORD_BYTES_MAX)
 }
@@ -103,7 +103,7 @@ pub fn unpack<'r>(stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
 
 /// The same for the concatenated pieces of a [`Split`], which may be longer.
 pub fn unpack_joined<'r>(stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
-    /// What packing saves of a record with one or two actors.
+    /// The number of bytes that packing saves on a record with one or two actors.
     const SAVED_BYTES: usize = 64;
     let (first, mut rest) = stored.split_first()?;
     let kind = first ^ PACKED;

@@ -30,7 +30,7 @@ pub(crate) struct Actors {
 }
 
 impl Replica {
-    /// A writer's id is that in its partition's row XOR this salt, so a new salt retires all writers at once.
+    /// A writer's ID is the ID in its partition's row XOR this salt, so a new salt retires all writers at once.
     pub fn set_writer_salt(&mut self, salt: u64) {
         self.actors.writer_salt = salt;
     }
@@ -56,7 +56,7 @@ impl Actors {
         first
     }
 
-    /// Retires a partition's actor; the next dot there has a new one.
+    /// Retires a partition's actor, so that the partition's next dot uses a new one.
     pub(crate) fn retire(&mut self, partition: PartitionId) {
         if bug::is_on(Bug::ReuseDotAfterForgetting) {
             return;
@@ -64,8 +64,8 @@ impl Actors {
         self.current.remove(&partition);
     }
 
-    /// Retires the actor if this node has lost data. The object that this node stores of a key (`ours`) covers all dots
-    /// that the current actor minted on it, unless some were lost. A context from elsewhere that covers more of them
+    /// Retires the actor if this node has lost data. Unless data was lost, the local object (`ours`) covers all dots
+    /// that the current actor minted for the key. A context from elsewhere that covers more of those dots therefore
     /// proves a loss.
     pub(crate) fn detect_lost_state(
         &mut self,

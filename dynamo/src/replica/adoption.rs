@@ -27,7 +27,7 @@ use crate::{
 pub struct Adoption {
     pub ring: Ring,
     pub me: NodeIndex,
-    /// The keys of the shard; all keys if the store has one.
+    /// The shard's key range; all keys if the store has a single shard.
     pub keys: RangeInclusive<StoreKey>,
 }
 
@@ -37,11 +37,11 @@ impl Adoption {
         Self { ring, me, keys: StoreKey([0; 32])..=StoreKey([0xff; 32]) }
     }
 
-    /// The partitions whose rows do not match the ring yet, given all rows there are: first larger partitions that must
-    /// be split, then those whose row must be created or changed.
+    /// The partitions whose rows do not match the ring yet, given all existing rows: first the larger partitions that
+    /// must be split, then those whose row must be created or changed.
     ///
-    /// Most partitions of a large ring do not concern a node. So apart from those with a row, only partitions that the
-    /// newest layout gives to it, and partitions that move, are examined.
+    /// Most partitions of a large ring are irrelevant to a given node. So apart from those with a row, this examines
+    /// only moving partitions and those that the newest layout assigns to the node.
     pub fn due(&self, rows: &[PartitionRow]) -> Vec<PartitionId> {
         let bits = self.ring.newest().partition_bits;
         let parents = rows.iter().map(|row| (row.view.bits, row.view.prefix)).filter(|(of, _)| *of < bits);
@@ -65,7 +65,7 @@ impl Adoption {
             .filter(|partition| newest.owners(*partition).any(|owner| owner == self.me))
     }
 
-    /// The partitions that move: several configurations may be active.
+    /// The partitions that are moving, and may therefore have several active configurations.
     fn moving(&self) -> impl Iterator<Item = u32> + '_ {
         let newest = self.ring.newest();
         let (runs, mine) = (newest.spans.runs(), self.partitions(newest.partition_bits));
@@ -74,7 +74,7 @@ impl Adoption {
         moving.flat_map(move |(run, end)| run.first.max(*mine.start())..end.min(mine.end().saturating_add(1)))
     }
 
-    /// The partitions of the newest layout that a larger one is split into, as far as they belong to the shard.
+    /// The partitions of the newest layout that a larger one is split into, limited to those in the shard.
     fn children(&self, (bits, prefix): PartitionId) -> RangeInclusive<u32> {
         let all = TreePath::of_partition(prefix, bits);
         let (first, last) = (all.first_key().max(*self.keys.start()), all.last_key().min(*self.keys.end()));

@@ -31,9 +31,9 @@ impl<'r> WriteBatch<'r> {
         Self { guard: Guard { replica, changed: BTreeSet::new() }, outcomes: Vec::new() }
     }
 
-    /// Applies one operation. A minted version is returned so that it can be sent to peers during the local commit; it
-    /// is not an acknowledgement. After an error the transaction must be aborted. Once its versions were sent, its
-    /// operations must not be applied again: it is unknown whether they took effect at peers.
+    /// Applies one operation. A minted version is returned so that it can be sent to peers during the local commit;
+    /// this is not an acknowledgement. After an error, the transaction must be aborted. Once the batch's versions have
+    /// been sent, its operations must not be applied again, because they may have taken effect on peers.
     pub fn apply<R: Rows>(&mut self, rows: &mut R, operation: WriteOperation) -> Result<Option<&Minted>, R::Error> {
         let outcome = self.guard.replica.apply(rows, operation, &mut self.guard.changed);
         let report = mem::take(&mut self.guard.replica.report);
@@ -41,9 +41,9 @@ impl<'r> WriteBatch<'r> {
         Ok(self.outcomes.last().and_then(|(outcome, _)| outcome.early()))
     }
 
-    /// Corrects a row whose sums are unreliable, with the counts of a scan of the whole partition as it is at this
-    /// point of the batch. `false` if the number of records differs from the row's: then records are missing, and
-    /// nothing was done.
+    /// Corrects a row whose sums are unreliable, using the counts from a scan of the whole partition at this point in
+    /// the batch. Returns `false` and changes nothing if the number of records differs from the row's, which means that
+    /// records are missing.
     pub fn recounted<R: Rows>(
         &mut self,
         rows: &mut R,

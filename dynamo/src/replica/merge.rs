@@ -28,7 +28,8 @@ pub struct MergeReport {
     /// Whether the merge found concurrent writes, took the key back to a lower clock, or only removed versions, even
     /// ones that the replica never held.
     pub is_conflict: bool,
-    /// Whether the replica holds several versions afterwards. A late copy of one of them does not show the others.
+    /// Whether the replica holds several versions after the merge. A late copy of one sibling does not reveal the
+    /// others.
     pub has_siblings: bool,
     /// The stored record, if it equals the incoming one. The log shares it instead of making a copy.
     pub adopted: Option<Bytes>,

@@ -69,13 +69,13 @@ pub(crate) enum MintOutcome {
     New {
         /// The object, including the new version.
         object: Object,
-        /// The object as a record, and what the coordinator needs.
+        /// The encoded object, and the details that the coordinator needs.
         minted: Minted,
     },
 }
 
-/// Mints a version on the object that this node stores of a key, under the current actor of the partition, unless the
-/// write is a retry or is refused. All dots are minted here, for owners and for fallbacks.
+/// Mints a version on this node's stored object for a key, under the partition's current actor, unless the write is a
+/// retry or is rejected. All dots are minted here, for both owners and fallbacks.
 pub(crate) fn mint(
     minter: Minter<'_>,
     limits: &Limits,
@@ -296,7 +296,8 @@ pub(crate) fn check_limit(least: u64, limit: u64, wall_ms: u64) -> Result<(), Fa
 }
 
 impl Minted {
-    /// What the coordinator needs of an object that has the operation's `version`; `None` if that was overwritten.
+    /// Extracts the details that the coordinator needs from an object that has the operation. `version` is the
+    /// operation's version, or `None` if it was overwritten.
     fn of(object: &Object, version: Option<&Version>, record: Bytes, now: u64) -> Self {
         let records_removal = |other: &Version| {
             other.is_state()

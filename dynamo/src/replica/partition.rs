@@ -41,30 +41,31 @@ pub struct PartitionRow {
     pub records: u64,
     /// How many records have no live version.
     pub deleted: u64,
-    /// The digests of all records, added up modulo 2^128. With the number of records it shows a scrub whether records
-    /// are *missing*, which a checksum inside a record can't.
+    /// The sum of all records' digests, modulo 2^128. Together with the record count, it lets a scrub detect *missing*
+    /// records, which a checksum inside a record can't.
     pub sum: u128,
-    /// How many unreadable records were replaced or deleted, whose share of `deleted` and `sum` was unknown. Unless
-    /// this is 0, those two are unreliable; `records` is always exact.
+    /// The number of unreadable records that were replaced or deleted, whose contribution to `deleted` and `sum` was
+    /// unknown. Unless this is 0, those two fields are unreliable; `records` is always exact.
     pub inexact: u64,
     /// The newest epoch for which this replica was complete (FULL): it had merged a majority of every active
     /// configuration but the newest, each read after its view fence. 0 for none, also for an owner that never needed
     /// it.
     pub full_epoch: u64,
-    /// The progress of the first copy: identifiers whose first 64 bits are below this have been copied. All bits set
-    /// when it has ended.
+    /// The progress of the initial copy: store keys whose first 64 bits are below this have been copied. All bits are
+    /// set once the copy is complete.
     pub copied: u64,
-    /// The newest known configuration that this node belongs to; 0 for none. Nothing is deleted while it may be active.
+    /// The newest known configuration that this node belongs to; 0 for none. No data is deleted while that
+    /// configuration may be active.
     pub owned: u64,
     /// The partition was handed over and deleted. The row remains, to refuse requests under an old view.
     pub is_moved: bool,
-    /// What the removed records of registers have promised.
+    /// The highest clock and promised ballot among the partition's reaped records.
     pub floor: Floor,
-    /// The last dot of this replica's writer of counters, sets and maps; `None` if the next update takes a new writer.
+    /// The last dot of this replica's CRDT writer; `None` if the next update must use a new writer.
     pub writer: Option<Dot>,
 }
 
-/// Why an encoded row can't be used. Unknown data is lost then, and the shard must stop.
+/// Why an encoded row is unusable. In that case an unknown amount of data is lost, and the shard must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowError {
     /// Its length or its checksum is wrong, or it belongs to another partition.

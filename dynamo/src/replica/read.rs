@@ -36,15 +36,15 @@ pub fn answer_read(operation: &ReplicaRequest, record: Option<&Bytes>, row: Opti
     }
 }
 
-/// The row of a key's partition, whatever its number of bits: before a node learns that the number of partitions has
-/// doubled, it has the parent's row, afterwards the child's. `bits` is tried first; `lookup` finds a row by bits and
-/// prefix.
+/// Finds the row of a key's partition, whatever its number of bits: a node has the parent's row until it learns that
+/// the number of partitions has doubled, and the child's row afterwards. `bits` is tried first; `lookup` finds a row by
+/// bits and prefix.
 pub fn find_row<T>(store_key: &StoreKey, bits: u8, mut lookup: impl FnMut(u8, u32) -> Option<T>) -> Option<T> {
     let id = store_key.id();
     other_bits(bits).find_map(|bits| lookup(bits, id.prefix(bits)))
 }
 
-/// The numbers of bits that a key's partition may have, the likely one first.
+/// The possible prefix lengths of a key's partition, starting with the likely one.
 pub(super) fn other_bits(likely: u8) -> impl Iterator<Item = u8> {
     let likely = likely.min(PARTITION_BITS_MAX);
     core::iter::once(likely).chain((0..=PARTITION_BITS_MAX).filter(move |bits| *bits != likely))
@@ -66,8 +66,8 @@ pub(super) fn check_place(store_key: &StoreKey, view: &View) -> Result<(), Refus
     Ok(())
 }
 
-/// Compares an operation's view with the replica's. An operation is refused if either end of its view is older. With
-/// the newer end alone, a reader could count a replica that has handed its data over since.
+/// Compares an operation's view with the replica's, and rejects the operation if either end of its view is older. If
+/// only the newer end were checked, a reader could count a replica that has since handed off its data.
 pub(super) fn check_view(row: &PartitionRow, view: &View) -> Result<(), Refusal> {
     let mine = row.view;
     check_bits(&mine, view)?;
@@ -85,8 +85,8 @@ pub(super) fn check_view(row: &PartitionRow, view: &View) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Checks that both views have the same number of partitions. The view of a parent does not apply to a child, which may
-/// have other owners since.
+/// Checks that both views have the same number of partitions. A parent partition's view does not apply to a child,
+/// whose owners may have changed since the split.
 pub(super) fn check_bits(mine: &View, view: &View) -> Result<(), Refusal> {
     match mine.bits.cmp(&view.bits) {
         _ if bug::is_on(Bug::ViewWithoutBits) => Ok(()),

@@ -34,7 +34,8 @@ impl<R: Rows> Work<'_, R> {
             return self.rewrite(stored, |object| object.release_pins(digest));
         }
         let before = PreviousRecord::of(&stored);
-        // The sweep knows the conflict rule. Whatever is hidden under any rule is hidden under this one.
+        // Only the sweep knows the conflict rule. A record that is hidden under any rule is also hidden under the one
+        // used here.
         let is_hidden = before.digest == !digest && stored.record.object.is_hidden(ConflictRule::LastWriterWins, clock);
         if is_hidden && !bug::is_on(Bug::ReapHiddenAtOnce) {
             return self.rewrite(stored, |object| object.collapse(clock));
@@ -47,7 +48,7 @@ impl<R: Rows> Work<'_, R> {
                 "another write to the key may be in flight; nothing was done, delete the key again first",
             ));
         }
-        // New owners take the floor when they set the partition's view fence, so it must not rise after that.
+        // New owners copy the floor when they set the partition's view fence, so the floor must not rise afterwards.
         let is_moving = self.replica.partitions.get(&self.partition).is_some_and(|row| row.view.lo != row.view.hi);
         if is_moving && (stored.record.object.register.is_some() || stored.record.object.write_fence() > 0) {
             return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));

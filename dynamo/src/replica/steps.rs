@@ -20,7 +20,7 @@ use crate::{
 pub const DELETIONS_MAX: u32 = 4_096;
 
 impl PartitionRow {
-    /// The state of the partition, for other nodes.
+    /// The partition's status, as reported to other nodes.
     pub fn status(&self) -> PartitionStatus {
         let Self { view, full_epoch: full, is_moved, records, copied, .. } = *self;
         PartitionStatus { view, full_epoch: full, is_moved, records, copied, floor_clock: self.floor.clock }
@@ -83,7 +83,8 @@ impl Replica {
         Ok(row.map_or(Ok(()), |mine| check_bits(&mine, view)).map(|()| partition))
     }
 
-    /// Deletes the next records of a partition that this node has handed over. When none is left, the row records that.
+    /// Deletes the next batch of records of a partition that this node has handed off. When none remain, the row
+    /// records that.
     fn drop_some<R: Rows>(
         &mut self,
         rows: &mut R,

@@ -34,7 +34,7 @@ use crate::{
 /// No update grows a state beyond this, since each one rewrites and replicates all of it.
 pub const STATE_BYTES_MAX: u64 = 1 << 20;
 
-/// Where the dots of an update come from.
+/// The source of an update's dots.
 pub(crate) struct Minter<'m> {
     pub(crate) actors: &'m mut Actors,
     pub(crate) partition: PartitionId,
@@ -69,7 +69,7 @@ impl Minter<'_> {
 }
 
 impl ReplacedStates {
-    /// Also removes the versions that touches have made of those states, which `seen` need not cover.
+    /// Also removes the versions that touches have derived from those states, which `seen` need not cover.
     pub(super) fn take(object: &mut Object, seen: &CausalContext, content: &Content) -> Option<Self> {
         let is_touched = |version: &mut Version| !seen.covers(version.dot) && State::repeats(version, seen);
         let touched: Vec<Version> = object.versions.extract_if(.., is_touched).collect();
@@ -79,7 +79,8 @@ impl ReplacedStates {
         (!bug::is_on(Bug::PlainWriteForgetsState)).then_some(Self { joined, is_complete })
     }
 
-    /// The version that records their removal. It has the write's clock and an earlier dot, so watches report the write.
+    /// The version that records the removal of the states. It has the write's clock and an earlier dot, so that watches
+    /// report the write.
     pub(super) fn clear(mut self, minter: &mut Minter<'_>, new: NewVersion<'_>) -> Result<Version, Failure> {
         let dot = minter.actors.mint(minter.partition);
         // This replica's writer would also cover its entries in the states that remain.

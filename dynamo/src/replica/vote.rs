@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl<R: Rows> Work<'_, R> {
-    /// Answers with `Stored` if the proposed value was accepted, else with this replica's record. The record shows what
-    /// the replica has promised, so the proposer sees whether that is its own ballot.
+    /// Replies `Stored` if the proposed value was accepted, and otherwise with this replica's record. The record
+    /// includes the promised ballot, so the proposer can check whether it is its own.
     pub(super) fn vote(mut self, stored: Option<StoredRecord>, bytes: &Bytes) -> Result<ReplicaReply, R::Error> {
         let Received { address, object: proposal } = match receive(&self.store_key, stored.as_ref(), bytes) {
             Ok(received) => received,
@@ -33,7 +33,7 @@ impl<R: Rows> Work<'_, R> {
         let is_granted = object.vote(&proposal);
         let encoded = Bytes::from(record::encode(&address, &object));
         if is_granted && before.is_some_and(|before| before.digest == record::digest(&encoded)) {
-            // A promise alone: neither the partition's sums nor its tree know of it.
+            // Only the promise has changed, which affects neither the partition's sums nor its Merkle tree.
             self.rows.put_record(&self.store_key, encoded.clone())?;
         } else if is_granted {
             self.store(before, &object, encoded.clone())?;

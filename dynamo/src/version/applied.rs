@@ -23,7 +23,7 @@ use crate::{
 /// The maximum number of lanes that a register remembers.
 pub const LANES_MAX: usize = 64;
 
-/// Unstamped writes that a register remembers in total, and of one client.
+/// The maximum number of unstamped writes that a register remembers, in total and per client.
 const UNSTAMPED_MAX: usize = 64;
 const UNSTAMPED_BY_CLIENT_MAX: usize = 4;
 
@@ -49,14 +49,14 @@ struct Lane {
     sum: Option<i64>,
 }
 
-/// What a register knows of a write.
+/// Whether a write was already applied, as far as the register can determine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryStatus {
     Applied {
         sum: Option<i64>,
     },
     NotApplied,
-    /// Not among the remembered writes, but it has no stamp and others were forgotten.
+    /// The write is not among the remembered ones, but it has no stamp, and some writes have been forgotten.
     ProbablyNotApplied,
     /// It may have been applied and forgotten, so it must not be applied.
     TooOld,

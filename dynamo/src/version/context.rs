@@ -10,10 +10,10 @@ use core::mem;
 
 use super::{Actor, Dot};
 
-/// The highest counter seen of each actor, for one key.
+/// A version vector for one key: the highest counter seen from each actor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CausalContext {
-    /// Ascending by actor, each once, no counter zero.
+    /// Sorted by actor, with no duplicate actors and no zero counters.
     entries: Vec<(Actor, u64)>,
 }
 
@@ -33,7 +33,7 @@ impl CausalContext {
         dot.seq <= self.seen(dot.actor)
     }
 
-    /// The highest counter seen of `actor`; 0 for none.
+    /// The highest counter seen from `actor`; 0 for none.
     pub fn seen(&self, actor: Actor) -> u64 {
         match self.position(actor) {
             Ok(at) => self.entries[at].1,
@@ -46,7 +46,7 @@ impl CausalContext {
         other.entries.iter().all(|&(actor, seq)| seq <= self.seen(actor))
     }
 
-    /// Adds a dot, and with it every earlier one of its actor on this key.
+    /// Adds a dot, which implicitly covers all earlier dots of its actor on this key.
     pub fn add(&mut self, dot: Dot) {
         match self.position(dot.actor) {
             Ok(at) => self.entries[at].1 = self.entries[at].1.max(dot.seq),

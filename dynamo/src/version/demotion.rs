@@ -10,7 +10,7 @@
 
 use super::{Object, Version};
 
-/// The clock that the last write gets. The others get 0, so that it remains the last.
+/// The clock assigned to the latest write. The other writes get 0, so that it remains the latest.
 pub(crate) const DEMOTED_CLOCK: u64 = 1;
 
 impl Version {

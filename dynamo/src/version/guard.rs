@@ -35,7 +35,7 @@ pub(crate) const CONTENDED_PINS: usize = 64;
 /// The bits of a pin's hash that depend on the content. The others also match a stripped version.
 const CONTENT_BITS: u64 = 0xffff;
 
-/// The bounds of what an object remembers. Simulations lower them.
+/// Limits on the history that an object retains. Simulations lower them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     pub spent_max: usize,
@@ -45,14 +45,15 @@ pub struct Memory {
 /// Invariants: `pins` ascend by hash, with each hash once; their clocks, and `overflow` unless it is 0, exceed `released`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
-    /// Every new version gets a higher clock, so an attempt whose limit is not higher is refused.
+    /// The write fence. Every new version gets a higher clock, so an attempt whose limit does not exceed it is
+    /// rejected.
     pub fence: u64,
     /// An audit has released the pins up to this clock.
     pub released: u64,
     /// The highest clock of a pin with a write fence that did not fit; 0 if all did.
     pub overflow: u64,
     pub pins: Vec<Pin>,
-    /// By the dot of the version whose TTL they have changed.
+    /// The TTL revisions, keyed by the dot of the version that they changed.
     pub revisions: BTreeMap<Dot, Revision>,
 }
 
@@ -60,14 +61,15 @@ pub struct Guard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pin {
     pub hash: u64,
-    /// Above the clocks of the pins before it.
+    /// Higher than the clocks of all earlier pins.
     pub clock: u64,
-    /// Whether its attempts had clock limits. The pin is then *fenced*: `clock` is the write fence that it set, and no
-    /// earlier attempt is above that.
+    /// Whether the write's attempts had clock limits. If so, the pin is *fenced*: `clock` is the write fence that it
+    /// set, and no earlier attempt has a higher clock.
     pub is_fenced: bool,
-    /// Whether it was overwritten: if it is fenced, by a write that has read the pin and has a higher clock.
+    /// Whether the write was overwritten. A fenced pin is spent only by a write that has read the pin and has a higher
+    /// clock.
     pub is_spent: bool,
-    /// While a fenced pin is not spent: the clock of an earlier attempt's pin that was, or else 0.
+    /// For a fenced pin that is not spent: the clock of an earlier attempt's spent pin, or 0 if there is none.
     pub spent_below: u64,
 }
 
@@ -219,8 +221,8 @@ impl Object {
         }
     }
 
-    /// What a write that is based on a read of this object needs its replica to have. `None` if there is nothing: once
-    /// the pins are released, every owner has the write fence.
+    /// The guard state that a replica must have to apply a write based on a read of this object. `None` if there is
+    /// none: once the pins are released, every owner has the write fence.
     pub(crate) fn guard_summary(&self) -> Option<GuardSummary> {
         let pins = self.guard.as_ref().map_or(&[][..], |guard| &guard.pins);
         // A write over a counter, set or map records what it removes, so it needs the state itself.
@@ -237,9 +239,9 @@ impl Object {
         })
     }
 
-    /// What owners compare before they release the pins up to `horizon`: the last clock among those pins, then a hash
-    /// of the pins and of all versions that could be their duplicates. Unlike the record's digest, it does not change
-    /// with each write of a hot key. `None` if no pin is that old.
+    /// The digest that owners compare before they release the pins up to `horizon`: the last clock among those pins,
+    /// then a hash of the pins and of all versions that could be their duplicates. Unlike the record's digest, it does
+    /// not change with each write of a hot key. `None` if no pin is that old.
     ///
     /// It stops before the pin of a value that is also remembered as overwritten, which any sibling would then remove.
     pub fn pins_digest(&self, horizon: u64) -> Option<u128> {

@@ -40,7 +40,7 @@ impl Object {
         self.forget_spent();
     }
 
-    /// The join, before the overwritten operations are cut to their limit.
+    /// The join, without truncating the list of overwritten operations to its limit.
     fn unite(&mut self, other: &Self) {
         let mut ours = mem::take(&mut self.versions).into_iter().peekable();
         let mut theirs = other.versions.iter().peekable();

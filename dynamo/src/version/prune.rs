@@ -31,8 +31,8 @@ pub struct NewVersion<'c> {
 }
 
 impl Object {
-    /// Drops the versions that add nothing to a read at the clock `now` once `new` is added, the oldest first: all but
-    /// [`HIDDEN_KEPT`], and these too until the object `has_room`.
+    /// Drops the versions that would not affect a read at the clock `now` once `new` is added, oldest first. The newest
+    /// [`HIDDEN_KEPT`] of them are dropped only as far as needed to satisfy `has_room`.
     pub fn prune(&mut self, rule: ConflictRule, now: u64, new: NewVersion<'_>, has_room: impl Fn(&Self) -> bool) {
         let hidden = self.versions.iter().filter(|version| !self.is_needed(version, rule, now, new));
         let mut hidden: Vec<(u64, Dot)> = hidden.map(rank).collect();
@@ -46,9 +46,9 @@ impl Object {
         }
     }
 
-    /// Drops the bytes of the values that have expired at `clock`. Their versions remain, as tombstones with an expiry:
-    /// they cover and hide what they did before, and replace the full ones in a merge. A counter, set or map is not
-    /// stripped: even an expired one takes part in the join with a concurrent version.
+    /// Drops the bytes of the values that have expired at `clock`. Their versions remain as tombstones with an expiry,
+    /// which cover and hide the same versions as before, and replace the unstripped copies in a merge. A counter, set
+    /// or map is not stripped, because even an expired one takes part in the join with a concurrent version.
     pub fn strip(&mut self, clock: u64) {
         if bug::is_on(Bug::StripLeavesNoTombstone) {
             self.versions.retain(|version| !version.is_expired(clock));
@@ -62,8 +62,8 @@ impl Object {
         }
     }
 
-    /// The latest version is needed whatever it is, because it may hide others. Of equal values, clients report the
-    /// clock of the latest and the expiry of the one that lives longest.
+    /// The latest version is always needed, because it may hide others. For equal values, clients report the latest
+    /// clock and the latest expiry.
     fn is_needed(&self, version: &Version, rule: ConflictRule, now: u64, new: NewVersion<'_>) -> bool {
         let is_before_new = version.clock < new.clock;
         if !is_before_new && self.last_write().is_none_or(|last| rank(last) <= rank(version)) {

@@ -16,8 +16,9 @@ use crate::{
 /// they take less than 6 KiB, which is little compared with a value.
 pub const SEEN_ENTRIES_MAX: usize = 256;
 
-/// Marks the clock of an overwritten operation as higher than that of the write which overwrote it. This is the top bit
-/// of the counter, which few other clocks have. Mistaking one of those only leaves a duplicate to its pin.
+/// Flags the clock of an overwritten operation as higher than that of the write which overwrote it. The flag is the top
+/// bit of the clock's counter, which is rarely set otherwise. A false positive only means that a duplicate is left for
+/// its pin to remove.
 pub(super) const RAISED: u64 = 1 << 15;
 
 /// Whether an object already has the operation of a write that is about to be minted.
@@ -28,7 +29,7 @@ pub enum DuplicateCheck<'o> {
     Present(&'o Version),
     /// The write is a retry, and its version was overwritten since. Nothing is minted.
     Overwritten,
-    /// The client has used the operation id for another content.
+    /// The client has reused the operation ID for different content.
     IdReused,
 }
 
@@ -37,7 +38,7 @@ pub enum DuplicateCheck<'o> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadContext {
     pub context: CausalContext,
-    /// The fingerprints of the versions that it has seen.
+    /// The fingerprints of the versions that the client has seen.
     pub spent: Vec<u64>,
     pub guard: Option<GuardSummary>,
 }
@@ -59,7 +60,7 @@ impl Object {
         }
     }
 
-    /// Removes what the write replaces and adds its version.
+    /// Removes the versions that the write replaces, and adds its new version.
     pub fn put(&mut self, seen: &ReadContext, version: Version) {
         self.overwrite(seen, version.clock, version.fingerprint());
         self.add(version);
@@ -80,7 +81,7 @@ impl Object {
         if let Some(guard) = &seen.guard {
             self.spend_read_pins(guard, clock);
         }
-        // Pins are cut later, because the caller may have set versions aside.
+        // Pins are truncated later, because the caller may have set versions aside.
         self.forget_revisions();
         self.forget_spent();
         self.context.join(&seen.context);
@@ -94,11 +95,11 @@ impl Object {
         self.versions.insert(at, version);
     }
 
-    /// What a client that reads this object has seen: the content of its token, and what a write without a context
-    /// replaces.
+    /// The read context of this object: the content of a reader's token, and the versions that a write without a
+    /// context replaces.
     ///
-    /// A context that is too long for a token is cut to the actors of the present versions, up to the limit. It still
-    /// replaces all that was read, but covers less of what was overwritten long ago.
+    /// A context that is too long for a token is truncated to the actors of the present versions, up to the limit. It
+    /// still replaces every version that was read, but covers fewer of those that were overwritten long ago.
     pub fn seen(&self) -> ReadContext {
         let context = if self.context.len() <= SEEN_ENTRIES_MAX {
             self.context.clone()

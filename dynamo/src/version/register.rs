@@ -41,40 +41,40 @@ impl Ballot {
     /// Below the ballots of initial values, and above every counter of a [`Dot`].
     const INITIAL: u64 = 1 << 47;
 
-    /// Each view has a range of ballots with this many bits, more than its operations can use.
+    /// Each view has its own range of ballots with this many bits, more than its operations can exhaust.
     const OF_VIEW: u32 = 46;
 
-    /// Above the milliseconds since 1970, for a hundred years.
+    /// An upper bound on the milliseconds since 1970, valid for the next hundred years.
     const TIME_MAX: u64 = 1 << 42;
 
-    /// The ballots of requests for promises under this view are above this one. Those of a later view are above all of an
-    /// earlier one, whose owners may have promised something that the present ones do not know; and those of later writes
-    /// mostly above what was accepted before, so that a new proposer need not ask twice.
+    /// The lower bound for the ballots of prepare requests under this view. Ballots of a later view exceed all those of
+    /// an earlier view, whose owners may have made promises unknown to the current owners. Ballots of later writes
+    /// usually exceed those already accepted, so that a new proposer rarely has to prepare twice.
     pub fn least(view: &View, wall_ms: u64) -> Self {
         let views = view.hi.min(1 << (63 - Self::OF_VIEW)) << Self::OF_VIEW;
         Self { counter: Self::FIRST + views + wall_ms.min(Self::TIME_MAX - 1), proposer: 0 }
     }
 
-    /// The highest base of a primary region. With the highest epoch, it nearly fills a counter.
+    /// The highest ballot base of a primary region. Combined with the highest epoch, it nearly fills a counter.
     pub const BASE_MAX: u64 = (1 << (63 - Self::OF_VIEW)) - 1_024;
 
-    /// Whether it is a proposer's, under this base or a later one.
+    /// Whether this ballot was issued by a proposer under `base` or a later base.
     pub(crate) fn reaches(self, base: u64) -> bool {
         base == 0 || self >= Self { counter: Self::FIRST, proposer: 0 }.above_base(base)
     }
 
-    /// The same ballot this many epochs later.
+    /// This ballot, advanced by `base` epochs.
     pub(crate) fn above_base(self, base: u64) -> Self {
         Self { counter: self.counter + (base.min(Self::BASE_MAX) << Self::OF_VIEW), ..self }
     }
 
-    /// The ballot of a value that was written before its bucket became strong: the last one has the highest, whichever
-    /// replica has it. A revision raises it above the copies that have an earlier TTL.
+    /// The ballot of a value that was written before its bucket became strong. The latest value has the highest ballot,
+    /// whichever replica holds it. A revision raises the ballot above those of copies with an earlier TTL.
     fn initial(object: &Object, version: &Version) -> Self {
         let mut dot = [0; 16];
         dot[..8].copy_from_slice(&version.dot.actor.0.to_le_bytes());
         dot[8..].copy_from_slice(&version.dot.seq.to_le_bytes());
-        // The time, then the rest of the clock, and a number of its own for each version.
+        // Ordered by wall time, then by the rest of the clock, then by a number unique to the version.
         let counter = Self::INITIAL + hlc::wall_ms_of(version.clock).min(Self::INITIAL - 1);
         let revised = object.revision(version.dot).map(|revision| revision.clock.saturating_sub(version.clock));
         let own = xxh3_64(&dot).saturating_add(revised.map_or(0, |after| after.saturating_add(1 << 16)));
@@ -87,7 +87,7 @@ impl Ballot {
         Self { counter: self.counter.max(Self::FIRST) + 1, proposer }
     }
 
-    /// Whether an acceptor that has accepted this ballot has since promised nothing to another proposer.
+    /// Whether an acceptor that accepted this ballot has made no promise to another proposer since.
     pub(crate) fn settles(self, promised: Self) -> bool {
         promised <= self || promised == self.next(self.proposer)
     }
@@ -98,14 +98,14 @@ impl Ballot {
     }
 }
 
-/// What the registers of a partition had promised whose records were removed, and the clocks of what they held. A ballot
-/// that is higher, and a later clock, is what every other key of the partition gets, too: that costs a round trip at most.
+/// The highest promise and clock among a partition's removed registers. Every other key of the partition must also use
+/// a higher ballot and a later clock, which costs at most one round trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Floor {
     /// Nothing is accepted under a ballot whose counter is not above this one.
     pub counter: u64,
-    /// The clock of the next value of a register that has none is above this one. It also stands for the write fences
-    /// of removed records.
+    /// The next value of an empty register gets a clock above this one. It also subsumes the write fences of removed
+    /// records.
     pub clock: u64,
 }
 
@@ -136,10 +136,10 @@ impl Floor {
     }
 }
 
-/// The actor of a tombstone that stands for a removed one. It has no ballot of its own.
+/// The actor of a placeholder tombstone for a removed one. It has no ballot of its own.
 const REMOVED: Actor = Actor(0);
 
-/// What makes an object a register.
+/// The Paxos state that makes an object a register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Register {
     /// The last writes that led to the value, in the stored form of [`super::applied::Applied`].
@@ -157,7 +157,8 @@ impl Object {
         ballots.max().unwrap_or_default()
     }
 
-    /// Whether a proposer has written it. Otherwise it is empty, stands for a removed record, or is from before its bucket was strong.
+    /// Whether a proposer has written the register. Otherwise it is empty, is a placeholder for a removed record, or
+    /// predates its bucket becoming strong.
     pub fn was_proposed(&self) -> bool {
         self.ballot().counter >= Ballot::FIRST
     }
@@ -174,7 +175,7 @@ impl Object {
         self.versions.iter().any(Version::is_state) && !self.was_proposed()
     }
 
-    /// What acceptors have promised to the writer of the value together with it.
+    /// The ballot that acceptors promised to the value's proposer when they accepted the value.
     fn settled(&self) -> Ballot {
         let ballot = self.ballot();
         ballot.next(ballot.proposer)
@@ -297,7 +298,7 @@ impl Object {
         self
     }
 
-    /// What a client that reads the register has seen: its value alone, under whatever ballot it was accepted again.
+    /// The read context of a register: only its value, regardless of the ballot under which it was last accepted.
     pub fn seen_value(&self) -> ReadContext {
         let dots = self.versions.iter().map(|version| version.dot);
         let context: CausalContext = dots.filter(|dot| dot.actor != REMOVED).collect();

@@ -34,7 +34,7 @@ impl Object {
         revisions.map(|it| it.clock.saturating_add(hlc::clock_of(1))).max().unwrap_or(0)
     }
 
-    /// Gives a new expiry to the selected versions that have only earlier revisions.
+    /// Sets a new expiry on the selected versions, except those that already have this revision or a later one.
     pub(crate) fn revise(&mut self, revision: Revision, expires: u64, is_selected: impl Fn(&Version) -> bool) {
         self.context.add(revision.dot);
         let revisions = &mut self.guard.get_or_insert_default().revisions;

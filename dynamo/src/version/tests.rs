@@ -20,7 +20,7 @@ use crate::{hlc, ident::OpId, layout::ConflictRule};
 
 const REPLICAS: usize = 3;
 
-/// Time between two steps: what was overwritten a dozen steps ago is no longer recent.
+/// The time between two steps, chosen so that an overwrite is no longer recent after a dozen steps.
 const STEP_MS: u64 = SPENT_RECENT_MS / 12;
 
 /// The simplest form of an object.
@@ -280,8 +280,7 @@ proptest! {
         prop_assert_eq!(merged(&merged(&left, &right), &left), merged(&left, &right));
     }
 
-    /// In whatever order objects are merged, once all were merged with all and nothing changes any more, they are
-    /// equal.
+    /// Replicas converge in any merge order: once all have merged with each other and nothing changes, they are equal.
     #[test]
     fn replicas_end_equal_when_all_have_merged_all(
         steps in vec(step(), 1..60),

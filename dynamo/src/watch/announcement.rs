@@ -49,11 +49,13 @@ pub(super) enum Subject {
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     positions: BTreeMap<StoreKey, BTreeMap<Subject, u64>>,
-    /// By position. One that `positions` lacks stands for all earlier ones.
+    /// Announcement times by log position. An entry that is missing from `positions` represents all earlier
+    /// announcements.
     times_ms: BTreeMap<u64, u64>,
 }
 
-/// The writes to announce before a record is imported: none if a repair would be logged too, or if it is a register.
+/// The writes to announce before a record is imported. `None` if the record is a register, or is recent enough that a
+/// repair of it would be logged anyway.
 pub fn late_writes(store_key: &StoreKey, bytes: &Bytes, now_ms: u64) -> Option<Vec<Dot>> {
     record::newest_clock(bytes).filter(|clock| now_ms > hlc::wall_ms_of(*clock) + LATE_MS)?;
     let object = record::decode(store_key, bytes).ok()?.object;
@@ -61,7 +63,7 @@ pub fn late_writes(store_key: &StoreKey, bytes: &Bytes, now_ms: u64) -> Option<V
 }
 
 impl Pending {
-    /// Stands for any announcements up to this one.
+    /// A placeholder that represents all announcements up to this one.
     pub(super) fn up_to(Announcement { position, at_ms }: Announcement) -> Self {
         Self { positions: BTreeMap::new(), times_ms: [(position, at_ms)].into() }
     }

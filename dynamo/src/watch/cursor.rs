@@ -25,9 +25,10 @@ pub(super) struct Cursor {
     pub(super) is_current: bool,
     /// The watch's time at the first failure since the last reply.
     pub(super) failed_ms: Option<u64>,
-    /// Everything that the node had logged before this turn was read.
+    /// Everything that the node logged before this turn (the watch's logical time) has been read.
     pub(super) read_until: u64,
-    /// Every write that the node had begun to coordinate before this turn has ended, and its log was read after that.
+    /// Every write that the node started to coordinate before this turn has completed, and the node's log has been read
+    /// since.
     pub(super) quiet_until: u64,
     /// Changes that were read and are held back, by position.
     pub(super) open: BTreeMap<u64, Place>,
@@ -35,13 +36,15 @@ pub(super) struct Cursor {
     pub(super) now_ms: u64,
     /// The watch's time at its last request.
     pub(super) asked_ms: u64,
-    /// The least and the most by which the node's clock can be ahead of the watch's time.
+    /// The lower and upper bounds on how far the node's clock is ahead of the watch's time.
     pub(super) offset_ms: Option<(i64, i64)>,
     /// The epoch of its last reply, and [`Page::replicated_since`].
     pub(super) history: (u64, u64),
-    /// The turns of requests, with the number of writes begun at their replies, of which some have not ended.
+    /// The turn of each request, with the number of started writes in its reply, as long as some of those writes are
+    /// still in flight.
     begun: VecDeque<(u64, u64)>,
-    /// The end of the log at replies, with `read_until` and `quiet_until` once it is read up to there.
+    /// The end of the log at each reply, with the values that `read_until` and `quiet_until` take once the log is read
+    /// up to there.
     ends: VecDeque<[u64; 3]>,
     /// The turn of the first request to which the node replied that it has a view fence.
     fenced: Option<u64>,
@@ -51,7 +54,7 @@ pub(super) struct Cursor {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Contact {
-    /// No request has ended yet.
+    /// No request has completed yet.
     #[default]
     New,
     Live,
@@ -76,7 +79,7 @@ impl Cursor {
         (self.failed_ms, self.is_current) = (None, true);
         self.begun.push_back((turn, page.writes_begun));
         let mut quiet = 0;
-        // A count that has fallen is that of a new process, and the writes of the old one have ended.
+        // A count that has decreased comes from a new process, so the old process's writes have ended.
         while let Some(&(asked, begun)) = self.begun.front()
             && begun.min(page.writes_begun) <= page.writes_ended
         {

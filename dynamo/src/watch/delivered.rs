@@ -15,7 +15,7 @@ use crate::{
     version::{CausalContext, Dot},
 };
 
-/// How many changes are remembered: some seconds of the fastest writers, in about 40 MB.
+/// The number of changes remembered: a few seconds at the highest write rates, in about 40 MB.
 const DELIVERED_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
@@ -23,29 +23,29 @@ pub(super) struct DeliveryHistory {
     ids: BTreeSet<u64>,
     /// The hash of the key, the clock, the id and the operation of each change, oldest first.
     order: VecDeque<[u64; 4]>,
-    /// By the hash of the key.
+    /// Keyed by the hash of the key.
     latest: BTreeMap<u64, Latest>,
     /// Changes up to this clock may have been forgotten, or be older than the watch.
     horizon: u64,
-    /// The same by the fastest clock when the watch began. It only decides which changes are verified.
+    /// Like `horizon`, but by the fastest clock when the watch began. It only determines which changes are verified.
     began: u64,
     highest: u64,
     /// See [`Token::recent`].
     recent: [u64; 4],
-    /// Those of the token that the watch continues.
+    /// The `recent` IDs of the token from which the watch resumed.
     inherited: [u64; 4],
 }
 
-/// What was delivered of a key.
+/// A summary of the changes delivered for a key.
 #[derive(Debug, Default)]
 pub(super) struct Latest {
-    /// The highest clock, except those of versions that a lower one has overwritten.
+    /// The highest clock, excluding versions that were overwritten by a write with a lower clock.
     pub(super) clock: u64,
     /// Whether the change with that clock is known to have taken effect.
     pub(super) is_certain: bool,
     /// Whether the last change is the result of a read.
     pub(super) is_read: bool,
-    /// Whether only lagging logs showed the last change, so that it can be of any age, whatever its clock.
+    /// Whether only lagging logs contained the last change, so that it can be of any age, regardless of its clock.
     pub(super) is_lagging: bool,
     /// The dot of the last change, if it is known, and its clock.
     pub(super) dot: Option<Dot>,
@@ -72,7 +72,8 @@ struct Read {
 }
 
 impl Read {
-    /// A touch keeps a value's dot, and can take effect after a read has found the value expired.
+    /// Whether this read shows that a change is obsolete. A touch is an exception: it keeps the value's dot, and can
+    /// take effect after a read has found the value expired.
     fn rules_out(&self, change: &StoredChange, dot: Dot) -> bool {
         let is_touched = self.expiring.is_some_and(|(id, expires)| change.id == id && change.expires > expires);
         self.seen.covers(dot) && !self.live.contains(&change.clock) && !is_touched

@@ -32,7 +32,7 @@ pub const LATE_MS: u64 = 60_000;
 /// The memory overhead of a log entry, in addition to its record.
 const ENTRY_BYTES: usize = 160;
 
-/// Each eviction frees the size of the log divided by this, because choosing the bucket takes a search.
+/// Each eviction frees the log's size divided by this number, because choosing the bucket requires a search.
 const EVICTED_PARTS: usize = 1_024;
 
 /// The maximum number of writes that are read at once, so that a reader does not hold up the writers.
@@ -45,7 +45,7 @@ const SEARCH_MAX: usize = 16_384;
 /// The maximum number of operations that a log remembers for [`Notice`]s of overwritten retries. They take 1 MB.
 const OPERATIONS_MAX: usize = 65_536;
 
-/// The maximum number of buckets without a write in the log whose last eviction is remembered separately.
+/// The maximum number of buckets that have no writes in the log, but whose last eviction is still tracked individually.
 const EMPTY_BUCKETS_MAX: usize = 4_096;
 
 /// A version in a record that a node has stored durably.
@@ -55,17 +55,17 @@ pub struct LoggedWrite {
     record: Bytes,
     /// The version's index in the record; `None` for the one with the highest clock.
     index: Option<u16>,
-    /// Whether it is a replica's copy of what another node had, not a new version or a vote.
+    /// Whether this is a replicated copy from another node, rather than a new version or a vote.
     is_copy: bool,
     /// See [`MergeReport::is_conflict`].
     is_conflict: bool,
-    /// See [`MergeReport::has_siblings`]. Unlike a new conflict, it is no reason to log an old copy.
+    /// See [`MergeReport::has_siblings`]. Unlike a new conflict, this does not cause an old copy to be logged.
     has_siblings: bool,
     /// Whether the replica already had a write that replaces it.
     is_overwritten: bool,
-    /// Set if it is no change, but the [`Notice`] of this operation.
+    /// Set if the entry is not a change but a [`Notice`] for this operation.
     retry: Option<OpTag>,
-    /// See [`Notice::logged_clock`]. It is not saved.
+    /// See [`Notice::logged_clock`]. Not persisted.
     logged_clock: u64,
 }
 
@@ -74,7 +74,7 @@ pub struct LoggedWrite {
 pub enum ReadFrom {
     /// After this position.
     After(u64),
-    /// With what was stored from this time on, in milliseconds since 1970.
+    /// At the first write stored at or after this time, in milliseconds since 1970.
     Time(u64),
     /// After the newest write.
     Now,
@@ -84,7 +84,7 @@ pub enum ReadFrom {
 #[derive(Debug)]
 pub struct Excerpt<T> {
     pub log: u64,
-    /// It has the writes after this position ...
+    /// The excerpt has the writes after this position ...
     pub from: u64,
     /// ... and up to this one.
     pub next: u64,
@@ -176,7 +176,7 @@ impl LoggedWrite {
         }
     }
 
-    /// What an operation on hints has written.
+    /// The write that a hint operation has stored, if any.
     pub fn of_hint(operation: &HintOperation, outcome: &ReplicaReply) -> Option<Self> {
         match (operation, outcome) {
             (HintOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
@@ -340,8 +340,9 @@ impl LoggedWrite {
         subjects.into_iter().flatten().collect()
     }
 
-    /// What to show for a stripped version that may have removed other values: the newest value, or else itself as a delete.
-    /// Clients before release 0.3.0 do not verify a delete, so a copy that may lack the replica's values shows none.
+    /// The version to report for a stripped version that may have removed other values: the newest value, or else the
+    /// stripped version as a delete. Clients before release 0.3.0 do not verify a delete, so a copy that may lack the
+    /// replica's values reports no delete.
     fn survivor<'o>(&self, object: &'o Object, stripped: &'o Version) -> Option<&'o Version> {
         let values = object.versions.iter().filter(|it| it.content.bytes().is_some() && !it.is_emptied());
         let is_partial = self.is_overwritten || self.is_copy && self.has_siblings;
@@ -397,9 +398,9 @@ impl ReadFrom {
 }
 
 impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
-    /// An empty log; `id` distinguishes it from the node's other logs. Unless it is the node's first, position 1 stands
-    /// for the writes of earlier logs and counts as evicted, so that a reader who needs all writes of the node sees a
-    /// gap.
+    /// An empty log; `id` distinguishes it from the node's other logs. Unless it is the node's first, position 1
+    /// represents the writes of earlier logs and counts as evicted, so that a reader that needs all of the node's
+    /// writes sees a gap.
     pub fn new(id: u64, bytes_max: usize, is_first: bool, now_ms: u64) -> Self {
         let last = u64::from(!is_first);
         let forgotten = Eviction { position: last, since_ms: now_ms };

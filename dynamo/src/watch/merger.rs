@@ -60,39 +60,40 @@ const EPOCHS_TO_VANISH: u64 = 4;
 /// The majority assumed for layouts that a watch has not seen, if a node knows that they had several replicas.
 const UNSEEN_MAJORITY: usize = 2;
 
-/// With clocks further apart, nodes before release 0.3.0 may take a new write for a repair, and not log it.
+/// If clock skew exceeds this, nodes before release 0.3.0 may mistake a new write for a repair, and not log it.
 const SKEW_MS_MAX: i64 = LATE_MS as i64 / 2;
 
 #[derive(Debug)]
 pub struct Merger {
     layout: Arc<Layout>,
     segment: Segment,
-    /// Nodes that owned nothing of the segment before it last moved.
+    /// Nodes that owned no part of the segment before it last moved.
     newcomers: BTreeSet<u64>,
     /// The nodes that have reported, in this epoch, that their partitions of the segment have finished moving.
     rebalanced: BTreeSet<NodeId>,
-    /// The epoch of the layout whose members have cursors. That of a token can be newer than the client's layout.
+    /// The epoch of the layout whose members have cursors. A token's epoch can be newer than the client's layout.
     epoch: u64,
-    /// The newest epoch that a node has reported. Until the layout has it, there may be logs that are not read.
+    /// The newest epoch that a node has reported. Until the layout reaches it, the watch may be missing some logs.
     reported_epoch: u64,
     /// See [`Token::stable_epoch`].
     stable_epoch: u64,
     /// See [`Token::majority`].
     majority: usize,
-    /// The first epoch that the watch has skipped, and the turn since which it asks the nodes about it.
+    /// The first epoch that the watch has skipped, and the turn since which it has been querying the nodes about that
+    /// epoch.
     unseen: Option<(u64, u64)>,
     /// Whether clocks have differed by more than [`SKEW_MS_MAX`] since the last sweep.
     is_skewed: bool,
-    /// By [`short`] id, like all nodes here.
+    /// Keyed by [`short`] ID, which identifies nodes throughout this struct.
     cursors: BTreeMap<u64, Cursor>,
-    /// The other members that the watch follows.
+    /// The followed members that have departed, and so have no cursor.
     departed: BTreeSet<u64>,
-    /// Leaving members that may be switched off. Each is read until a request to it fails, and has departed then.
+    /// Leaving members that may be shut down. Each is read until a request to it fails, and then counts as departed.
     dispensable: BTreeSet<u64>,
     gaps: BTreeSet<u64>,
     /// See [`Token::announced`].
     announced: BTreeMap<u64, u64>,
-    /// Those of them whose announced imports may still be in flight.
+    /// The subset of those nodes whose announced imports may still be in flight.
     importing: BTreeSet<u64>,
     /// The inherited [`Token::needed`], and the turn by which those logs were read.
     needed: (BTreeSet<u64>, Option<u64>),
@@ -182,7 +183,7 @@ enum ProbeState {
     },
 }
 
-/// What a sweep waits for, each since a turn.
+/// The condition that a sweep is waiting for, with the turn since which it has waited.
 #[derive(Clone, Copy, Debug)]
 enum Sweep {
     Writes(u64),
@@ -315,7 +316,7 @@ impl Merger {
         let left = self.cursors.iter().filter(|(node, cursor)| !read.contains(*node) && !cursor.is_finished());
         gaps.extend(left.map(|(node, _)| *node));
         if scope.is_none() && self.epoch > 0 && layout.epoch >= self.epoch + EPOCHS_TO_VANISH {
-            // A new member stands for any node that had its entry in between.
+            // A new member represents any node that held its layout entry in between.
             gaps.extend(read.iter().filter(is_new));
         }
         self.needed.0.retain(|node| {
@@ -368,7 +369,7 @@ impl Merger {
         Request { turn: self.turn, log, after }
     }
 
-    /// Takes in a node's reply to the request of this turn.
+    /// Handles a node's reply to the request of this turn.
     pub fn answered(&mut self, node: NodeId, turn: u64, page: Page) {
         let node = short(node);
         let Some(cursor) = self.cursors.get_mut(&node).filter(|_| turn > self.discarded_turn) else { return };
@@ -532,7 +533,7 @@ impl Merger {
         self.stuck_bytes > HELD_BYTES_MAX
     }
 
-    /// Whether changes may be missing. Nothing is delivered any more then.
+    /// Whether changes may be missing, in which case the watch delivers nothing further.
     pub fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }

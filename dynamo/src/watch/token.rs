@@ -12,7 +12,7 @@ pub struct Token {
     /// For every member that the watch follows: the node, the id of its log, and the position in it.
     pub nodes: Vec<[u64; 3]>,
     /// The nodes with an open gap: a part of their log that the watch could not read, and that other logs have yet to
-    /// make up for.
+    /// fill.
     pub gaps: Vec<u64>,
     /// The epoch of the layout; 0 in a token of release 0.1.0, which lacks the following fields too.
     pub epoch: u64,
@@ -31,8 +31,8 @@ pub struct Token {
     pub segment: Segment,
     /// While the segment moves, the nodes that owned none of it before. Their gaps count only for their own partitions.
     pub newcomers: Vec<u64>,
-    /// The nodes whose logs may be the only ones with a change whose key has yet to be verified. A token has no keys, so
-    /// the watch can't continue without those logs. 0 stands for a log that is already lost.
+    /// The nodes whose logs may hold the only copy of a change whose key is still unverified. A token contains no keys,
+    /// so the watch can't resume without those logs. 0 denotes a log that is already lost.
     pub needed: Vec<u64>,
     /// The nodes with an open [announcement](super::Announcement), each with a position before the first.
     pub announced: Vec<(u64, u64)>,
@@ -42,7 +42,7 @@ impl Token {
     /// [`Self::skipped`] of a token from before release 0.3.0, and of its successors until every log has been read.
     pub const UNKNOWN: u64 = u64::MAX;
 
-    /// The same with a gap in every log, so that a watch can't continue from it.
+    /// This token with a gap in every log, so that a watch can't resume from it.
     #[must_use]
     pub fn invalidated(self) -> Self {
         Self { gaps: self.nodes.iter().map(|[node, ..]| *node).collect(), ..self }

@@ -4,8 +4,8 @@
 
 use crate::tick::Tick;
 
-/// Samples are granted several at a time, so that they share their calls to peers. 160 a second cost a busy worker
-/// less than 1% of its time, and still reach its hot keys.
+/// Samples are granted in batches, so that they share their calls to peers. 160 samples per second cost a busy worker
+/// less than 1% of its time, and still cover its hot keys.
 const REFILL: u64 = 16;
 const REFILL_INTERVAL_MS: u64 = 100;
 

@@ -39,11 +39,11 @@ use crate::{
 pub(in crate::coordinator) struct ReadStage {
     purpose: Purpose,
     pub(in crate::coordinator) read: QuorumRead,
-    /// The merge of all records received; `None` while every replica that answered holds nothing.
+    /// The merge of all records received; `None` as long as no responding replica has a record.
     merged: Option<Merged>,
-    /// Those of the R owners whose digest is awaited instead of their record.
+    /// The owners in the read quorum that were asked for a digest instead of their record, and have yet to confirm.
     confirming: ReplicaSet,
-    /// Digests of those owners that no record has matched yet. They wait for the local record.
+    /// Digests from those owners that match no record received so far. They are held until the local record arrives.
     unmatched: Vec<(ReplicaIndex, u128)>,
 }
 
@@ -59,15 +59,15 @@ pub(in crate::coordinator) enum Purpose {
     },
     /// The read before an undelete, or before an update that removes or replaces entries of a counter, set or map.
     Update(Box<Write>),
-    /// An atomic read that extends what it finds until `expires`, before it writes that back.
+    /// A touch: an atomic read that extends the expiry of the values it finds to `expires`, and then writes them back.
     Touch { expires: u64, rule: ConflictRule, op_id: OpId },
 }
 
 #[derive(Debug)]
 struct Merged {
     object: Object,
-    /// The object as a record, and that record's digest. `None` after a merge, until it is needed: in the best case all
-    /// records agree, and the first one is kept.
+    /// The encoded object and its digest. After a merge it is `None` until needed; in the best case all records agree,
+    /// and the first one is reused.
     encoded: Option<(Bytes, u128)>,
 }
 

@@ -32,8 +32,8 @@ pub struct LocalGet<'o> {
 }
 
 impl Coordinator {
-    /// The one local read that answers an operation, if there is one. The driver must finish or drop the get before
-    /// the next step.
+    /// Returns the single local read that can serve an operation, if there is one. The driver must finish or drop the
+    /// get before the next step.
     pub fn begin_local_get<'o>(
         &mut self,
         now: Tick,
@@ -59,8 +59,8 @@ impl Coordinator {
         Some((get, route.read(address.store_key, ReplicaIndex::FIRST, Ask::Whole)))
     }
 
-    /// Fills in an item of this node's list from its record. The result has no receipt, which is up to the client.
-    /// `view` is the replica's. Until its move is finished, the item gets no digest, and clients read it with a get.
+    /// Fills in an item of this node's list from its record. The result has no receipt; the client builds that. `view`
+    /// is the replica's view. While the partition is moving, the item has no digest, and clients read it with a get.
     pub fn describe_item(
         &self,
         item: &mut Item,

@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::coordinator) struct QuorumRead {
     pub(in crate::coordinator) tally: ReadTally,
-    /// Calls without an answer yet, at most one of each kind for a replica.
+    /// The calls in flight: at most one of each kind per replica.
     pub(in crate::coordinator) records_pending: ReplicaSet,
     pub(in crate::coordinator) digests_pending: ReplicaSet,
     pub(in crate::coordinator) failure_reason: FailureReason,
@@ -31,7 +31,7 @@ pub(in crate::coordinator) struct QuorumRead {
 pub(in crate::coordinator) enum Found {
     Nothing,
     Digest(u128),
-    /// Its record, not verified yet.
+    /// The replica's record, not verified yet.
     Record(Bytes),
 }
 
@@ -78,7 +78,7 @@ impl QuorumRead {
         self.records_pending.union(self.digests_pending)
     }
 
-    /// Notes that a call has ended. Returns false if there was none.
+    /// Marks a call as completed. Returns false if no such call was in flight.
     pub(in crate::coordinator) fn end_call(&mut self, replica: ReplicaIndex, ask: Ask) -> bool {
         let pending = self.pending(ask);
         let was_pending = pending.contains(replica);
@@ -139,7 +139,7 @@ pub(in crate::coordinator) fn must_repeat(result: &PeerCallResult, state: &Opera
     is_omitted(result) && !state.is_answered && !matches!(state.operation.action, Action::Get { without_values: false })
 }
 
-/// What a replica has, by its answer to `ask`; an error if the answer does not count.
+/// Interprets a replica's response to `ask`; an error if the response does not count toward the quorum.
 pub(in crate::coordinator) fn found(ask: Ask, result: PeerCallResult) -> Result<Found, ErrorCode> {
     match (ask, result) {
         (_, PeerCallResult::Answered(ReplicaReply::Absent)) => Ok(Found::Nothing),

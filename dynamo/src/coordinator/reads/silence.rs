@@ -66,7 +66,7 @@ impl Shared {
 }
 
 impl Coordinator {
-    /// Schedules a check of the peers whose reads an operation waits for.
+    /// Schedules a silence check of the peers whose responses an operation is waiting for.
     pub(in crate::coordinator) fn watch_silence(&mut self, slot: usize) {
         let (shared, operations) = (&mut self.shared, &self.operations);
         let PendingOperation { state, stage } = &operations[slot];

@@ -15,7 +15,8 @@ const PAUSE_MS_MAX: u64 = 100;
 /// The first waiter pauses for the time that the lock has been held, divided by this.
 const PAUSE_PARTS: u64 = 8;
 
-/// How late a waiter's next attempt may be. A waiter with less time left does not wait for others, who may be dead.
+/// How late a waiter's next attempt may arrive. A waiter with less time left than this does not yield to other waiters,
+/// which may be dead.
 const GRACE_MS: u64 = 200;
 
 /// The maximum number of waiters, over all keys. Further waiters are queued once there is space, at the position that
@@ -37,7 +38,7 @@ struct Place {
 }
 
 impl LockQueue {
-    /// An attempt has arrived.
+    /// Records the arrival of a waiter's attempt.
     pub(in crate::coordinator) fn arrive(&mut self, store_key: StoreKey, waiter: Waiter, now: Tick) {
         if now >= self.sweep_at {
             self.places.retain(|_, place| place.until > now);
@@ -49,7 +50,7 @@ impl LockQueue {
         }
     }
 
-    /// Whether a waiter has to leave a free lock to another.
+    /// Whether a waiter must yield a free lock to another waiter.
     pub(in crate::coordinator) fn must_yield(&self, store_key: StoreKey, waiter: Waiter, now: Tick) -> bool {
         u64::from(waiter.patience_ms) > GRACE_MS && self.ahead(store_key, waiter, now).next().is_some()
     }
@@ -72,7 +73,7 @@ impl LockQueue {
         pause_ms
     }
 
-    /// A waiter has got the lock.
+    /// Dequeues a waiter that has acquired the lock.
     pub(in crate::coordinator) fn leave(&mut self, store_key: StoreKey, waiter: Waiter) {
         self.places.remove(&(store_key, waiter.id));
     }

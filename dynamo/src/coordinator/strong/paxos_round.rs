@@ -58,26 +58,26 @@ pub(in crate::coordinator) struct PaxosRound {
     pending: ReplicaSet,
     /// Owners that have responded positively in this phase.
     granted: ReplicaSet,
-    /// Owners that can't be reached, have failed, or have refused in this phase.
+    /// Owners that are unreachable, have failed, or have rejected the request in this phase.
     failed: ReplicaSet,
     /// The value with the highest ballot among the answers.
     current: Object,
-    /// Whether the answers have different values, or one that was not accepted everywhere.
+    /// Whether the responses have different values, or a value that not all owners have accepted.
     is_divided: bool,
-    /// Owners that have shown in this phase that they have accepted `current`.
+    /// Owners that have reported in this phase that they accepted `current`.
     agreeing: ReplicaSet,
-    /// Until when a divided read waits for further owners.
+    /// How long a read with divergent responses waits for more owners, as a deadline.
     waits_until: Option<Tick>,
-    /// Its place in the register's queue, while it is in it.
+    /// The operation's position in the register's queue, while it is queued.
     place: Option<Place>,
     ballot: Ballot,
-    /// The highest ballot that an acceptor has shown.
+    /// The highest ballot that an acceptor has reported.
     highest: Ballot,
-    /// Whether an acceptor refused because of its promise.
+    /// Whether an acceptor rejected the ballot because it has promised a higher one.
     is_outbid: bool,
     attempts: u32,
     proposed: Option<Proposal>,
-    /// Whether an owner may have accepted what the operation writes. The queue knows that until the operation leaves it.
+    /// Whether an owner may have accepted the operation's write. While the operation is queued, the queue tracks this.
     maybe_applied: bool,
     failure_reason: FailureReason,
 }
@@ -86,7 +86,7 @@ pub(in crate::coordinator) struct PaxosRound {
 struct Proposal {
     record: Bytes,
     value: Object,
-    /// What it means for the operations in the queue.
+    /// The outcome for each queued operation if the proposal is accepted.
     decisions: Vec<(Place, Decision)>,
 }
 
@@ -387,7 +387,7 @@ impl PaxosRound {
         false
     }
 
-    /// Takes in the record of an owner. Returns whether that is what was asked for.
+    /// Processes an owner's record. Returns whether it is the response that was requested.
     fn see(&mut self, replica: ReplicaIndex, object: Object, shared: &Shared) -> bool {
         let object = object.into_register();
         let Some(register) = &object.register else { return false };

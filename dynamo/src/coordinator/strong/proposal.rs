@@ -35,7 +35,7 @@ pub(in crate::coordinator) struct Change {
 pub(in crate::coordinator) enum Mutation {
     Set(Content, Expected),
     Add(Increment),
-    /// Moves the value's expiry to the change's, if that is later.
+    /// Extends the value's expiry to that of the change, if that is later.
     Touch,
     /// Drops the value's bytes if it has expired at this clock ([`crate::token::expired_at`]).
     Strip(u64),
@@ -54,15 +54,15 @@ pub(in crate::coordinator) enum Expected {
 pub(in crate::coordinator) enum Decision {
     /// The operation is a read, and returns the round's value.
     Read,
-    /// The value includes the write, since this round or an earlier one.
+    /// The value includes the write, which this round or an earlier one applied.
     Applied { sum: Option<i64> },
     /// The value is not the expected one. `is_certain` is false if the register may have forgotten that it applied an
     /// earlier attempt.
     Conflict { is_certain: bool },
-    /// Nothing can be added to the value.
+    /// The increment can't be applied to the value.
     Invalid(Failure),
-    /// The register can't determine whether it has applied the write, or its stamp is too far ahead. `None` without a
-    /// stamp.
+    /// The register can't determine whether it has applied the write, or the write's stamp is too far ahead. `None` if
+    /// the write has no stamp.
     Refused(Option<StaleStamp>),
 }
 
@@ -87,7 +87,8 @@ pub(in crate::coordinator) struct Round {
     /// The value after the writes so far.
     value: Object,
     applied: Applied,
-    /// How many more increments it may apply. Half of the lanes, so that a write outlasts the next round in them.
+    /// How many more increments the round may apply. It starts at half the number of lanes, so that a write's lane
+    /// survives the next round.
     increments_left: usize,
     has_written: bool,
 }
@@ -190,8 +191,8 @@ impl Round {
         })
     }
 
-    /// What acceptors are to accept. Also an unchanged value needs a majority before anything relies on it, because only some
-    /// owners may have it. With it they promise the proposer's next ballot.
+    /// The proposal to send to the acceptors. Even an unchanged value needs a majority before anything relies on it,
+    /// because only some owners may have it. By accepting it, they also promise the proposer's next ballot.
     pub(in crate::coordinator) fn proposal(self) -> Object {
         let promised = self.ballot.next(self.ballot.proposer);
         let mut object = self.value;

@@ -38,10 +38,10 @@ const LEAD_BYTES: usize = 160;
 /// A round stops scanning the queue once it has deferred this many writes to later rounds.
 const DEFERRED_MAX: usize = 64;
 
-/// How many of the last operations in a queue are considered for the turn.
+/// How many operations at the tail of a queue are candidates to run the next round.
 const CANDIDATES_MAX: usize = 256;
 
-/// A value that a majority has accepted, and the ballot that it has promised.
+/// A cached Paxos promise: a value that a majority has accepted, and the next ballot, which that majority has promised.
 #[derive(Clone, Debug)]
 pub(in crate::coordinator) struct Lead {
     pub(in crate::coordinator) view: View,
@@ -82,7 +82,7 @@ pub(in crate::coordinator) struct Registers {
     pub(in crate::coordinator) locks: LockQueue,
     leads: BTreeMap<StoreKey, Lead>,
     lead_bytes: usize,
-    /// Numbers operations that came without an id, places, and requests for promises.
+    /// A counter that numbers operations without an ID, queue positions, and prepare requests.
     serial: u64,
 }
 
@@ -113,8 +113,8 @@ impl Registers {
             && !bug::is_on(Bug::LaggingOwnerForcesRound)
     }
 
-    /// The proposer of a new request for promises. It has a name of its own each time: this coordinator may not know up to
-    /// which ballot its earlier ones have got, and a ballot stands for one value.
+    /// The proposer ID for a new prepare request. Each request gets a fresh one: this coordinator may not know the
+    /// highest ballot that its earlier proposers reached, and a ballot must identify a single value.
     pub(in crate::coordinator) fn next_proposer(&mut self, coordinator: u64) -> u64 {
         if bug::is_on(Bug::RegisterBallotRepeated) {
             return coordinator;
@@ -241,8 +241,8 @@ impl Registers {
         self.lead_bytes = 0;
     }
 
-    /// Takes the lead on a register, if there is one under this view: the acceptors of another have promised nothing.
-    /// Whoever takes it and succeeds has the next one.
+    /// Removes and returns the lead on a register, if there is one under this view; the acceptors of another view have
+    /// promised nothing. If the caller's round succeeds, it obtains the next lead.
     pub(in crate::coordinator) fn take_lead(&mut self, store_key: &StoreKey, view: &View) -> Option<Lead> {
         self.remove(store_key).filter(|lead| lead.view == *view || bug::is_on(Bug::RegisterLeadKeptAcrossViews))
     }

@@ -30,8 +30,8 @@ pub(in crate::coordinator) fn outcome(
     let store_key = state.operation.address.store_key;
     let (wall_ms, key) = (state.wall_ms(shared.now), &shared.config.token_key);
     let context = || token::seal(key, &store_key, &value.seen_value());
-    // After a retry, or in a round of increments, another write may have made the version. Its clock must not be taken for this
-    // one's fencing token.
+    // After a retry, or in a round of increments, another write may have created the version. That version's clock must
+    // not be returned as this write's fencing token.
     let is_own = |id| change.is_some_and(|change| change.op_id == id || change.op_id.of_lock() == id);
     let own = value.versions.first().filter(|version| is_own(version.op_id));
     let clock = own.map_or(0, |version| version.clock);
@@ -50,8 +50,8 @@ pub(in crate::coordinator) fn outcome(
             let sibling = Sibling { value_bytes: value.len() as u32, hash: value_hash(&value), value, clock, expires };
             return Outcome::Found { siblings: vec![sibling], context: own.map(|_| context()).unwrap_or_default() };
         }
-        // A majority has a value without this write, so no earlier round of this node can take effect any more. Another node that
-        // was asked before may still apply it, unless the conflict is final.
+        // A majority has accepted a value without this write, so no earlier round of this node can still take effect. A
+        // node that the client tried earlier may still apply the write, unless the conflict is final.
         Decision::Conflict { is_certain } => {
             let is_final = change.is_some_and(Change::is_conflict_final);
             if state.maybe_applied && !(is_final && is_certain) {
@@ -74,7 +74,7 @@ pub(in crate::coordinator) fn outcome(
     Outcome::Failed(failure)
 }
 
-/// The refusal of a write that needs another stamp. With the same operation id it would be refused again.
+/// The error for a write that needs a new stamp. A retry with the same operation ID would be rejected again.
 pub fn stale_stamp(stale: StaleStamp) -> Failure {
     let message = "cannot determine whether this write is a duplicate: it arrived too late, or a clock is wrong; nothing was \
          written";

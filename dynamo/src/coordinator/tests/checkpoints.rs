@@ -23,7 +23,7 @@ use crate::{
 
 const MINUTE_MS: u64 = 60_000;
 
-/// The first owner in a ring of the key's three owners and this many other nodes.
+/// A coordinator on the first owner, in a ring of the key's three owners plus `others` nodes.
 fn with_fallbacks(others: u16) -> TestCoordinator {
     let Layout { partition_bits, mut slots, .. } = Layout::round_robin(3 + others, 6, 3);
     let first = 3 * address().store_key.id().prefix(partition_bits) as usize;
@@ -32,7 +32,7 @@ fn with_fallbacks(others: u16) -> TestCoordinator {
     TestCoordinator::with(3 + others, 3, |config| config.ring = ring)
 }
 
-/// The first owner in a ring whose only partition has moved from node 2 to node 3.
+/// A coordinator on the first owner, in a ring whose only partition has moved from node 2 to node 3.
 fn after_a_move(former_state: MemberState) -> TestCoordinator {
     let before = layout(4, 3);
     let mut after = Layout { epoch: 5, parent_hash: before.hash(), slots: vec![0, 1, 3], ..before.clone() };
@@ -44,7 +44,7 @@ fn after_a_move(former_state: MemberState) -> TestCoordinator {
 }
 
 impl TestCoordinator {
-    /// Makes an update of a busy counter that all owners store, and returns what it was allowed to forget.
+    /// Updates a busy counter on all owners, and returns the retention that the update was given.
     fn update(&mut self) -> Retention {
         self.pass(1);
         let changes = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::layout::View;
 
-/// An answer of any kind, matching its call or not.
+/// A reply of any kind, which need not match its call.
 fn any_result(choice: u8) -> ReplicaReply {
     match choice % 9 {
         0 => ReplicaReply::Absent,

@@ -49,7 +49,7 @@ impl Owners {
         Self { nodes: [0, 1, 2].map(node), floor: Floor::default(), level, sequence: 0, step_ms: 0 }
     }
 
-    /// A put, or without text a delete.
+    /// A put, or a delete if `text` is empty.
     fn call(&mut self, text: &'static str, basis: Basis) -> Call {
         self.sequence += 1;
         let (op_id, seen_clock) = (OpId { client: 1, sequence: self.sequence }, 0);
@@ -60,7 +60,7 @@ impl Owners {
         Call(action, Attempts::default())
     }
 
-    /// The first of `nodes` coordinates, and reaches only the others.
+    /// Runs an attempt. The first of `nodes` coordinates, and can reach only the others in `nodes`.
     fn run(&mut self, nodes: &[usize], attempt: (Action, Attempt)) -> Outcome {
         self.reply_to(nodes, attempt).outcome
     }

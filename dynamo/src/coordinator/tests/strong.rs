@@ -70,7 +70,7 @@ impl Voting {
         true
     }
 
-    /// Whether a read takes a round. A change feed would see that as a change, and read again.
+    /// Whether a read runs a Paxos round. A change feed would see the round as a change, and read again.
     fn read_writes(&mut self) -> bool {
         let before = self.acceptors.clone();
         self.desk.ask(Level::Quorum, Action::Get { without_values: false });
@@ -78,14 +78,15 @@ impl Voting {
         self.acceptors != before
     }
 
-    /// Lets a write fail whose value only this node has accepted, and cuts the third owner off: the next majority finds it.
+    /// Fails a write that only this node has accepted, and disconnects the third owner, so that the next majority finds
+    /// the value.
     fn leave_at_first_owner(&mut self) {
         self.decide(&[0]);
         self.desk.effects.clear();
         self.desk.step(Input::PeerState { node: NodeIndex(2), reachable: false });
     }
 
-    /// Has the owners vote until there is a reply. Values reach only some of them.
+    /// Collects votes until the coordinator replies. Proposed values reach only the owners in `reached`.
     fn decide(&mut self, reached: &[usize]) -> Outcome {
         while !self.desk.has_reply() {
             if self.desk.effects.is_empty() {

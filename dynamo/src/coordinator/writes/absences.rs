@@ -39,8 +39,9 @@ const SHORT_STALL_CATCH_UP_MS: u64 = 3 * HEARTBEAT_MS;
 /// The actions that the driver must take after a heartbeat.
 #[derive(Debug)]
 pub struct Heartbeat {
-    /// Peers that may have writes from before these times which this node lacks. They go to
-    /// [`catch_up`](crate::maintenance::MaintenanceScheduler::catch_up), and its result to [`Coordinator::note_synced`].
+    /// Peers that may have writes this node lacks, from before the given times. The driver passes them to
+    /// [`catch_up`](crate::maintenance::MaintenanceScheduler::catch_up), and the result to
+    /// [`Coordinator::note_synced`].
     pub behind: Vec<(NodeIndex, Tick)>,
     /// Peers that are reachable again and must be asked to call [`Coordinator::note_missed`].
     pub bypassed: Vec<NodeIndex>,
@@ -54,7 +55,7 @@ pub(in crate::coordinator) struct MissedWrites {
     awake: Option<Tick>,
     /// The start and the end of the last stall.
     stall: Option<(Tick, Tick)>,
-    /// Until when writes that avoided this node during a short stall may be in flight.
+    /// The time until which writes that bypassed this node during a short stall may still be in flight.
     avoided_until: Tick,
     behind: BTreeMap<NodeIndex, Tick>,
     /// First owners that have missed a write which this node coordinated.
@@ -62,7 +63,7 @@ pub(in crate::coordinator) struct MissedWrites {
 }
 
 impl Coordinator {
-    /// To be called at the start, and then every [`HEARTBEAT_MS`].
+    /// The driver must call this at startup, and then every [`HEARTBEAT_MS`].
     pub fn heartbeat(&mut self, now: Tick, suspects_region: bool) -> Heartbeat {
         let shared = &mut self.shared;
         shared.set_time(now);
@@ -78,7 +79,8 @@ impl Coordinator {
         Heartbeat { behind, bypassed, overflowed: shared.overflowed.take() }
     }
 
-    /// Until `ended`, this node may have been silent for [`WRITE_SILENCE_MS`](crate::hedging::WRITE_SILENCE_MS).
+    /// Records a stall up to `ended`, during which this node may have been silent for
+    /// [`WRITE_SILENCE_MS`](crate::hedging::WRITE_SILENCE_MS).
     pub fn note_short_stall(&mut self, ended: Tick) {
         // Between distant zones, writes do not avoid a silent node.
         if self.distance_ms() == 0 {
@@ -86,7 +88,7 @@ impl Coordinator {
         }
     }
 
-    /// A peer has coordinated a write that did not reach this node.
+    /// Records that a peer has coordinated a write that did not reach this node.
     pub fn note_missed(&mut self, now: Tick, node: NodeIndex) {
         self.shared.absences.fall_behind(node, now);
     }

@@ -31,7 +31,7 @@ use crate::{
     replica::{MergeKind, MintBasis, ReplicaReply, Write, WriteOperation},
 };
 
-/// A write for which catching up is optional waits for it for a third of its timeout, and at most this long.
+/// If catching up is optional, a write waits for the catch-up read for a third of its timeout, but at most this long.
 const WAIT_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
@@ -39,20 +39,20 @@ pub(in crate::coordinator) struct CatchUpStage {
     write: Write,
     /// Its tally counts the replicas whose record this node's replica has, or is about to merge.
     pub(in crate::coordinator) read: QuorumRead,
-    /// What this node's replica holds; `None` until it has answered.
+    /// The contents of the local replica; `None` until it has responded.
     mine: Option<Contents>,
     /// Digests of other replicas, until they can be compared with this node's.
     others: Vec<(ReplicaIndex, u128)>,
     /// Fetched records that this node's replica lacks, with their digests.
     fetched: Vec<(u128, Bytes)>,
-    /// How many merges of fetched records have not ended.
+    /// The number of merges of fetched records that are in flight.
     merging: usize,
 }
 
 impl CatchUpStage {
-    /// Asks a majority of the owners of every active configuration for digests. `None` if the write can begin at once:
-    /// this node is a majority by itself, or too few owners can be reached. In the second case the write fails by
-    /// itself if it needs a majority, too.
+    /// Requests digests from a majority of the owners of every active configuration. Returns `None` if the write can
+    /// begin immediately: either this node alone is a majority, or too few owners are reachable. In the latter case, a
+    /// write that also needs a majority fails on its own.
     pub(in crate::coordinator) fn begin(
         write: &Write,
         state: &mut OperationState,
@@ -179,7 +179,7 @@ impl CatchUpStage {
                 }
                 Err(error) => self.read.fail(replica, error.failure().code, state, shared),
             },
-            // What this node holds is unknown, so the records of all others are merged here.
+            // The local record is unknown, so the records of all other replicas are merged here.
             Err(_) if state.route.is_me(replica) => {
                 self.read.fail(replica, ErrorCode::Unavailable, state, shared);
                 self.compare_others(None, state, shared);

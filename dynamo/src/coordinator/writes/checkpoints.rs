@@ -37,7 +37,8 @@ const CHECKPOINTS_MAX: usize = 8_192;
 /// hold hints for any partition.
 const HOLDERS_MAX: usize = 1 << 19;
 
-/// The slot in the call ids of polls. An operation may have it too, but never with the same serial number.
+/// The slot number used in the call IDs of polls. An operation may use the same slot, but never with the same serial
+/// number.
 const POLL_SLOT: usize = SLOTS_MAX - 1;
 
 /// A poll that is still missing a response after this long is replaced.
@@ -50,8 +51,8 @@ pub(in crate::coordinator) struct Checkpoints {
     calls: BTreeMap<CallId, StoreKey>,
     /// Nodes that have handed off all their data, although the layout still lists them.
     departed: Vec<NodeId>,
-    /// What audits have shown that each node may hold, with the [`custody_term`] under which that is valid, if the ring
-    /// has one.
+    /// The data that each node may hold according to past audits, with the [`custody_term`] under which that is valid,
+    /// if the ring has one.
     clearances: Option<(u64, Clearances)>,
 }
 
@@ -82,7 +83,8 @@ struct Poll {
 }
 
 impl Coordinator {
-    /// To be called regularly. Until then, a node that has left and was stopped keeps states from forgetting.
+    /// Updates the set of departed nodes. The driver must call this regularly: until it does, a node that has left and
+    /// been stopped prevents CRDT states from discarding their history.
     pub fn set_departures(&mut self, departures: &Departures) {
         let (checkpoints, departed) = (&mut self.shared.checkpoints, || departures.iter().map(|(node, _)| node));
         if !departed().eq(checkpoints.departed.iter().copied()) {

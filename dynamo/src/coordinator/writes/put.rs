@@ -46,9 +46,9 @@ pub(in crate::coordinator) struct WriteStage {
     kind: MergeKind,
     fallbacks: FallbackAssignments,
     failure_reason: FailureReason,
-    /// Whether it continues with a version that was minted under an earlier view.
+    /// Whether the put resumes with a version that was minted under an earlier view.
     is_resumed: bool,
-    /// Whether an owner has stored the version beside one from another coordinator.
+    /// Whether an owner has stored the version as a sibling of one from another coordinator.
     has_siblings: bool,
     /// For an update of a counter, set or map: its checkpoint, until all owners have confirmed the update.
     checkpoint: Option<Checkpoint>,
@@ -71,13 +71,14 @@ impl WriteStage {
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Result<Self, Failure> {
-        // The read before it may have outlasted a stall.
+        // The preceding read may have spanned a stall.
         if shared.now >= state.deadline {
             return Err(failure::stalled());
         }
         write.fencing.limit = state.attempt.limit;
         state.may_catch_up_later = write.fencing.may_catch_up_later;
-        // A touch has just checked its limit, and must extend what was live when it arrived, as its reply will report.
+        // A touch has just checked its limit, and must extend the values that were live when it arrived, because its
+        // reply reports those.
         if state.attempt.has_limit() && !write.update.as_ref().is_some_and(|terms| terms.is_touch) {
             write.wall_ms = state.wall_ms(shared.now);
         }
@@ -497,8 +498,8 @@ impl WriteStage {
         let durable = self.tally.durable();
         let mut receipt = state.receipt(durable, self.tally.quorums().need());
         receipt.durable = durable.len();
-        // Reports to the witness that this put has read first, or has given up for good. The client never gets the
-        // flag.
+        // Reports to the witness that this put has read first, or has permanently abandoned that read. The client never
+        // sees the flag.
         receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again(shared) && !state.may_catch_up_later;
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {
@@ -553,7 +554,7 @@ impl WriteStage {
     }
 }
 
-/// What a session must see after it has written this record.
+/// The context that a session must observe after it has written this record.
 fn unsealed_context(record: &Bytes, state: &OperationState, shared: &Shared) -> Option<Bytes> {
     let address = &state.operation.address;
     let context = record::read_versions(address, record).filter(|_| shared.config.has_fences)?.seen().context;

@@ -16,12 +16,12 @@ use crate::{
 pub(in crate::coordinator) struct PutOrder {
     /// The puts that are in their read stage. Each has its write attached once its read has finished.
     puts: BTreeMap<Position, Option<Box<Write>>>,
-    /// The pipelines from which a put has left.
+    /// The pipelines whose first put may be ready, because a put has caught up or was removed.
     advanced: Vec<Pipeline>,
 }
 
-/// The puts that are ordered among themselves. Puts at different levels are unrelated: one may fail where the other
-/// must succeed.
+/// Identifies a sequence of puts that must stay in order. Puts at different consistency levels are independent: one may
+/// fail where the other must succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Pipeline {
     client: u64,
@@ -52,13 +52,13 @@ impl Position {
 }
 
 impl PutOrder {
-    /// A put begins to catch up, or has done so and is ready to `write`.
+    /// Registers a put that starts to catch up, or that has caught up and is ready to `write`.
     pub(in crate::coordinator) fn insert(&mut self, position: Position, write: Option<Box<Write>>) {
         self.advanced.extend(write.is_some().then_some(position.pipeline));
         self.puts.insert(position, write);
     }
 
-    /// A put ends or enters another stage.
+    /// Removes a put that has ended or entered another stage.
     #[inline]
     pub(in crate::coordinator) fn remove(&mut self, pending: &PendingOperation) {
         if let Some(position) = Position::of(pending) {
@@ -67,7 +67,7 @@ impl PutOrder {
         }
     }
 
-    /// The slot and the write of a put that has caught up, and has no other before it.
+    /// The slot and the write of a put that has caught up and is first in its pipeline.
     #[inline]
     pub(in crate::coordinator) fn next_write(&mut self) -> Option<(usize, Box<Write>)> {
         while let Some(pipeline) = self.advanced.pop() {

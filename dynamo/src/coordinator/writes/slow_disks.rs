@@ -22,14 +22,14 @@ const TIMES_QUICKER: u32 = 4;
 /// have not reached it yet: the time that such a disk needs to work off its queue.
 const BEHIND_MS: u64 = 10_000;
 
-/// Whether a disk for which writes wait `wait_ms` is slow compared with one for which they wait `other_ms`.
+/// Whether a disk with write latency `wait_ms` is slow compared with one with latency `other_ms`.
 pub fn is_disk_slower(wait_ms: u32, other_ms: u32) -> bool {
     wait_ms >= SLOW_MS && wait_ms / TIMES_QUICKER >= other_ms
 }
 
 #[derive(Debug)]
 pub(in crate::coordinator) struct Disks {
-    /// By node index, in milliseconds, as last reported.
+    /// The last reported disk write latencies in milliseconds, by node index.
     waits_ms: Vec<u32>,
     /// When this node last forwarded a write because its disk was slow.
     avoided: Option<Tick>,
@@ -40,14 +40,14 @@ impl Disks {
         Self { waits_ms: layout.members.iter().map(|_| 0).collect(), avoided: None }
     }
 
-    /// Sets how long a write waits for a node's disk.
+    /// Sets a node's disk write latency.
     pub(in crate::coordinator) fn set(&mut self, node: NodeIndex, wait_ms: u32) {
         if let Some(known) = self.waits_ms.get_mut(usize::from(node.0)) {
             *known = wait_ms;
         }
     }
 
-    /// Whether a write would end earlier if `other` coordinated it, which costs `detour_ms`.
+    /// Whether a write would complete sooner if `other` coordinated it, despite the extra hop of `detour_ms`.
     pub(in crate::coordinator) fn is_slow_beside(&self, node: NodeIndex, other: NodeIndex, detour_ms: u32) -> bool {
         is_disk_slower(self.of(node).saturating_sub(detour_ms), self.of(other))
     }

@@ -28,7 +28,7 @@ use crate::{
     version::{Content, Object, guard::CONTENDED_PINS, put::DuplicateCheck},
 };
 
-/// The coordinator's copy and the witness's.
+/// The number of copies that a witnessed write has: the coordinator's and the witness's.
 pub(in crate::coordinator) const COPIES: u8 = 2;
 
 /// The witness is this node, which comes first in its own route.
@@ -40,7 +40,8 @@ const WAIT_MS: u64 = 100;
 /// Each pause between reads of the witness is this fraction of the time waited so far, and at least a millisecond.
 const BACKOFF_DIVISOR: u64 = 4;
 
-/// How long writes are forwarded with their real W after a witness was too slow, so that few of them wait in vain.
+/// How long writes are forwarded with their real W after a witness was too slow, so that few of them waste time waiting
+/// for it.
 const SUSPENSION_MS: u64 = 2_000;
 
 #[derive(Debug)]
@@ -48,8 +49,8 @@ pub(in crate::coordinator) struct WitnessRead {
     /// The coordinator's acknowledgement, and when it arrived.
     reply: Reply,
     replied: Tick,
-    /// Whether the coordinator read from a majority, or gave up on that for good, before it wrote a put without a
-    /// context.
+    /// Whether the coordinator read from a majority, or permanently abandoned that read, before it wrote a put without
+    /// a context.
     has_read_first: bool,
     is_reading: bool,
     /// The write that further reads announce.
@@ -114,7 +115,7 @@ impl WitnessRead {
         self.poll(state, shared)
     }
 
-    /// Reads the witness's record again, or gives up.
+    /// Reads the witness's record again, or times out.
     pub(in crate::coordinator) fn poll(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let waited_ms = shared.now.since(self.replied);
         if waited_ms >= WAIT_MS + u64::from(shared.distances.across(&state.route)) {

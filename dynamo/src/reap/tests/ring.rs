@@ -39,7 +39,7 @@ pub(super) struct Ring {
     /// The size of the leader's requests and their replies.
     pub(super) leader_bytes: usize,
     pub(super) last_audit: Option<Audit>,
-    /// The sum of all waits, and a node that finishes no step until that reaches this time.
+    /// The total time waited, and a node that finishes no step until the total reaches the given time.
     waited_ms: u64,
     pub(super) straggler: Option<(usize, u64)>,
 }

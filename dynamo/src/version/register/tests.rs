@@ -48,7 +48,7 @@ fn an_acceptor_keeps_what_it_promised() {
     assert!(!acceptor.vote(&proposal(first, "old")), "and nothing below it is accepted");
     assert!(acceptor.vote(&proposal(second, "new")));
     assert_eq!(text(&acceptor), Some(&b"new"[..]));
-    // With the value it has promised the next ballot of the same proposer, so another one needs a higher one.
+    // Accepting the value also promised the same proposer's next ballot, so another proposer needs a higher one.
     assert!(!acceptor.vote(&Object::prepare(Ballot { counter: second.counter + 1, proposer: 1 })));
     assert!(acceptor.vote(&proposal(second.next(second.proposer), "at once")));
     let promised = acceptor.register.as_ref().unwrap().promised;

@@ -29,7 +29,7 @@ fn write(bucket: &str, key: &str) -> LoggedWrite {
     LoggedWrite::received(address.store_key, &record::encode(&address, &object), true)
 }
 
-/// A log with room for four writes, after these: each a bucket and a key of one letter.
+/// A log with capacity for four writes, after appending `writes`. Each is a one-letter bucket and a one-letter key.
 fn log_of(writes: &[&str]) -> Log {
     let mut log = Log::new(7, 4 * write("b", "k").bytes(), true, NOW_MS);
     writes.iter().for_each(|name| log.append(write(&name[..1], &name[1..]), NOW_MS));

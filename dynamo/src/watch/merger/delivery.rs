@@ -65,7 +65,7 @@ impl Merger {
             unread.filter_map(|it| it.failed_ms).any(|since_ms| self.time_ms >= since_ms + GAP_WAIT_MS);
     }
 
-    /// A resumed watch needs those logs until it has decided on everything that they held.
+    /// A resumed watch needs those logs until it has delivered or dropped every change that they held.
     pub(super) fn release_needed_logs(&mut self) {
         let is_read = |node| self.cursors.get(node).is_none_or(|cursor| cursor.read_until > 0);
         if !self.needed.0.is_empty() && self.needed.0.iter().all(is_read) {

@@ -13,12 +13,12 @@ pub(super) struct PendingNotices {
     store_key: StoreKey,
     /// The highest [`Notice::logged_clock`].
     logged_clock: u64,
-    /// The turn in which the first was received.
+    /// The turn in which the first notice was received.
     pub(super) received: u64,
-    /// The same for the last, and a turn by which its retry had ended.
+    /// The turn in which the last notice was received, and a turn by which its retry had completed.
     renewed: u64,
     ended: Option<u64>,
-    /// The nodes that have logged them, with their positions.
+    /// The nodes that have logged the notices, with their log positions.
     holders: Vec<(u64, u64)>,
 }
 
@@ -51,7 +51,7 @@ impl Merger {
         }
     }
 
-    /// Once a retry has ended and the logs were read again, its write is held, delivered or missed.
+    /// Once a retry has completed and the logs have been read again, its write is either held, delivered or missed.
     pub(super) fn check_notices(&mut self) {
         if self.owed.is_empty() {
             return;

@@ -14,24 +14,26 @@ use crate::{
 /// How long a failing probe keeps asking for more than a quorum. An owner may respond to the watch and still be unreadable.
 const REREAD_MS: u64 = 3_000;
 
-/// A read of a key at `quorum`, which the watch needs to decide on changes of that key.
+/// A quorum read of a key, which the watch needs in order to decide whether to deliver changes of that key.
 #[derive(Debug)]
 pub struct Probe {
     pub bucket: Bytes,
     pub key: Bytes,
-    /// Whether it has to be a settling read: one that runs a round, after which no earlier proposal can be chosen.
+    /// Whether the probe must be a settling read, which runs a Paxos round so that no earlier proposal can be chosen
+    /// later.
     pub is_settling: bool,
     places: Vec<Place>,
     turn: u64,
-    /// The writes that it has to decide on, and the one that was delivered last.
+    /// The writes that the probe must resolve, and the write that was delivered last.
     known: Vec<Dot>,
-    /// Those that owners have logged, each with how many owners a read needs to include one of these.
+    /// The known writes that owners have logged, each with the number of owners that a read needs in order to include
+    /// one that logged it.
     logged: Vec<(Dot, usize)>,
-    /// How many owners respond, if they are more than a quorum.
+    /// The number of responsive owners, if it exceeds a quorum.
     live_owners: Option<u8>,
 }
 
-/// What a [`Probe`] has read.
+/// The result of a [`Probe`].
 #[derive(Clone, Debug, Default)]
 pub struct ProbeResult {
     pub siblings: Vec<Sibling>,
@@ -39,15 +41,15 @@ pub struct ProbeResult {
 }
 
 impl Probe {
-    /// How many owners to read again, if the quorum lacks a write that the watch knows. That write is either on a
-    /// minority or reaped, and only the other owners can show which. If that read fails, so has the probe.
+    /// The number of owners to read again if the quorum lacks a write that the watch has seen. That write is either on
+    /// a minority or reaped, and only the other owners can show which. If the second read fails, the probe fails.
     pub fn owners_to_reread(&self, found: &ProbeResult) -> Option<u8> {
         self.live_owners.filter(|_| self.known.iter().any(|dot| !found.context.covers(*dot)))
     }
 }
 
 impl Merger {
-    /// Asks for a probe for the first of these changes of a key, and for the others that it can serve.
+    /// Requests a probe for the first of these changes of a key, and for any others that the same probe can resolve.
     pub(super) fn start_probe(&mut self, places: &[Place]) {
         if self.probes_in_flight == PROBES_MAX {
             return;
@@ -87,7 +89,7 @@ impl Merger {
         mem::take(&mut self.probes)
     }
 
-    /// Takes in what a probe found, or `None` if it failed.
+    /// Handles the result of a probe; `found` is `None` if it failed.
     pub fn probed(&mut self, probe: &Probe, found: Option<ProbeResult>) {
         self.probes_in_flight -= 1;
         let state = match found {

@@ -12,8 +12,8 @@ use super::{Contact, Merger, short, stable_epoch};
 use crate::{ident::NodeId, layout::Layout};
 
 impl Merger {
-    /// A node has reported that the partitions of the segment which it owns in this epoch have finished moving. Layouts
-    /// show that only from the next change of the ring on, which may never come.
+    /// Records a node's report that its partitions of the segment have finished moving in this epoch. Layouts only
+    /// reflect that after the next ring change, which may never happen.
     pub fn rebalanced(&mut self, node: NodeId, epoch: u64) {
         let is_current = epoch == self.layout.epoch && epoch == self.epoch;
         if self.segment.is_whole()
@@ -55,7 +55,7 @@ impl Merger {
         Some(&followed | &owners)
     }
 
-    /// Follows only the owners from now on. Nothing may be left to read from other nodes.
+    /// Follows only the owners from now on. There must be nothing left to read from other nodes.
     pub(super) fn narrow_scope(&mut self) {
         if !self.segment.is_whole() {
             let owners = self.segment_owners(&self.layout);
@@ -64,7 +64,8 @@ impl Merger {
         }
     }
 
-    /// The owners, until they have answered a new watch. Their replies may show that no other node is needed.
+    /// The nodes that a new watch queries first: the owners, until they have responded. Their replies may show that no
+    /// other node is needed.
     pub(super) fn first_to_ask(&self) -> Option<BTreeSet<u64>> {
         if self.segment.is_whole() || self.is_running {
             return None;

@@ -14,13 +14,14 @@ use crate::{
 /// How long a change waits for writes in flight, which may have lower clocks. Nearly all writes take less.
 pub(super) const CONCURRENT_WAIT_MS: u64 = 500;
 
-/// The same for the writes of a node that does not answer. Every change waits this long until the node is back.
+/// How long a change waits for the in-flight writes of an unresponsive node. Every change waits this long until the
+/// node is back.
 pub(super) const UNSEEN_WAIT_MS: u64 = 100;
 
 /// How long a proposal that only a minority has accepted may wait for more votes before a Paxos round settles it.
 pub(super) const SETTLE_AFTER_MS: u64 = 2_000;
 
-/// How long a change waits for an owner whose log has to make up for the gap of another: the time of a restart.
+/// How long a change waits for an owner whose log must fill a gap in another's: about the duration of a restart.
 pub(super) const GAP_WAIT_MS: u64 = 30_000;
 
 /// How often an open gap is checked against all partitions.
@@ -32,15 +33,15 @@ pub(super) enum Verdict {
         /// Whether the change is known to have taken effect.
         is_certain: bool,
     },
-    /// It was delivered before, or no majority has acknowledged it.
+    /// The change was already delivered, or no majority has acknowledged it.
     Drop,
     Wait,
-    /// It waits until the writes in flight have ended.
+    /// The change waits until the writes in flight have completed.
     AwaitWrites,
-    /// It waits until all logs were read after that.
+    /// The change waits until all logs have been read after those writes completed.
     AwaitCopies,
     Probe,
-    /// Too few of its owners can be read.
+    /// Too few of the key's owners can be read.
     Stuck,
     /// The watch can't be both complete and in order.
     Incomplete,
@@ -50,14 +51,14 @@ const DELIVER: Verdict = Verdict::Deliver { is_certain: true };
 
 /// The nodes that may have acknowledged the writes of a key.
 struct Voters {
-    /// Whether they are exactly the owners. Otherwise a majority of them need not be a quorum.
+    /// Whether the voters are exactly the owners. Otherwise a majority of them is not necessarily a quorum.
     are_owners: bool,
     majority: usize,
-    /// Those that do not answer or have a gap: they may have any write.
+    /// The voters that are unresponsive or have a gap, and so may have any write.
     unknown: Vec<u64>,
-    /// How many of them do not answer.
+    /// The number of unresponsive voters.
     failed: usize,
-    /// Those with an open announcement: they may have acknowledged a write without logging it, but not a vote.
+    /// The voters with an open announcement. They may have acknowledged a write, though not a vote, without logging it.
     announced: Vec<u64>,
 }
 
@@ -82,7 +83,7 @@ impl Merger {
         }
     }
 
-    /// Nothing is delivered of a key unless the logs that are read overlap every majority of its owners.
+    /// No change of a key is delivered unless the logs being read overlap every majority of its owners.
     fn require_overlap(&self, held: &Held, voters: &Voters) -> Result<(), Verdict> {
         if voters.unknown.len() < voters.majority {
             Ok(())
@@ -251,7 +252,8 @@ impl Merger {
         held.may_be_missed(dot) && (clock > self.delivered.horizon() && !may_be_old || is_unreaped() || is_behind())
     }
 
-    /// What a probe found, once every write that was acknowledged before it has been read from a log; until then, what to do.
+    /// The result of a probe, once every write that was acknowledged before it has been read from a log. Until then,
+    /// returns the verdict to act on as an error.
     pub(super) fn probe_result<'h>(&self, held: &'h Held) -> Result<&'h ProbeResult, Verdict> {
         self.require_overlap(held, &self.voters(self.layout.partition(&held.store_key.id())))?;
         match &held.probe {
@@ -275,7 +277,7 @@ impl Merger {
         self.time_ms >= held.received_ms + duration_ms
     }
 
-    /// Ends a watch that has waited too long for the log that has to make up for a gap, even if it knows of no change.
+    /// Ends a watch that has waited too long for the log that must fill a gap, even if it has no pending change.
     pub(super) fn check_gaps(&mut self) {
         if self.gaps.is_empty() || self.reachable().count() == self.cursors.len() {
             self.behind_gap_ms = None;

@@ -53,7 +53,7 @@ struct Proposer {
     ballot: Ballot,
     promises: Vec<Object>,
     accepted: usize,
-    /// The number of what it replaces, 0 for nothing, and its clock.
+    /// The number and clock of the value that it replaces; the number is 0 if there is none.
     replaces: (u64, u64),
 }
 
@@ -63,7 +63,7 @@ struct World {
     proposers: Vec<Proposer>,
     /// Proposals in flight: the proposer, the acceptor and the proposal.
     messages: Vec<(usize, usize, Object)>,
-    /// What has taken effect, with what it replaced.
+    /// The writes that have taken effect, each with the value that it replaced.
     chain: BTreeMap<u64, u64>,
     /// The tombstones that were removed, and their highest clock.
     removed: (Vec<u64>, u64),
@@ -243,8 +243,8 @@ impl World {
         self.removed.1 = self.removed.1.max(clock);
     }
 
-    /// A record can't be read any more, and is made anew of those of the others. It has lain there for a while: nobody who
-    /// knows that it was accepted still waits for the others.
+    /// Makes a record unreadable, and rebuilds it from the other acceptors' records. The record is not recent: no
+    /// proposer that knows it was accepted is still waiting for the other acceptors.
     fn lose(&mut self) {
         let at = self.random.index(ACCEPTORS);
         self.messages.retain(|(whose, ..)| self.proposers[*whose].accepted == 0);
