@@ -6,9 +6,10 @@
 //! cluster-wide checks that precede a purge, see its copy until it is handed over, and the owners reject anything that
 //! it sends later, because those requests assume an outdated set of owners.
 //!
-//! The number of fallbacks is a setting that changes in two phases, because an absent node may learn of a change before
-//! an audit does. First, a node that stores the requested value stops relying on custodians in audits. Requests use the
-//! new value only once an owner of every partition has stored it.
+//! The number of fallbacks is a setting that changes in two phases. Otherwise a node that an audit skips could learn of
+//! a higher number first, and store hints that the audit never sees. In the first phase, a node that has stored the
+//! requested value no longer lets audits skip nodes. Requests use the new value only once an owner of every partition
+//! has stored it.
 
 use alloc::{string::ToString, vec::Vec};
 

@@ -24,7 +24,8 @@ const MEMBER_BYTES: usize = 64;
 
 const PARTITION_BYTES: usize = 4;
 
-/// The size of a run of spans: its first partition, and the index of its span among the distinct ones.
+/// The size of one entry in the run-length encoded [`Spans`]: its first partition, and an index into the table of
+/// distinct values.
 const RUN_BYTES: usize = 6;
 
 /// The difference of two layouts of one cluster that have the same number of partitions and replicas.

@@ -6,7 +6,7 @@ use alloc::{collections::BinaryHeap, vec, vec::Vec};
 
 use crate::random::Random;
 
-/// As a bin: the slot is empty. As a group: the bin takes no slots.
+/// A sentinel: the bin number of an empty slot, and the [`Bins::group`] of a bin that accepts no slots.
 pub(super) const NONE: u16 = u16::MAX;
 
 /// The bins of a level, by number.

@@ -17,8 +17,8 @@ use crate::{
     layout::ConflictRule,
 };
 
-/// How many of the newest hidden versions stay if the limits allow, so that their retries are recognised as long as
-/// those of overwritten versions are.
+/// How many of the newest shadowed versions are kept if the limits allow. This gives their writes the same retry
+/// deduplication window as overwritten ones.
 pub const HIDDEN_KEPT: usize = SPENT_MAX;
 
 /// A version that is about to be minted, and has no dot yet.
