@@ -44,6 +44,8 @@ pub(super) struct Arrivals {
     unread_since: Instant,
     /// Whether the connection is waiting for input, and so reads it as soon as the worker runs.
     is_waiting: bool,
+    /// Whether the last read left part of the delayed input behind, which then shares its arrival.
+    is_mid_backlog: bool,
     read_bytes: u64,
     last: Arrival,
     /// From connecting until the end of the TLS handshake. Cleared by the first response.
@@ -58,6 +60,7 @@ impl Arrivals {
             worker: worker.clone(),
             unread_since: connected,
             is_waiting: false,
+            is_mid_backlog: false,
             read_bytes: 0,
             last: Arrival { earliest: connected, latest: connected, offset: 0 },
             handshake: None,
@@ -86,13 +89,14 @@ impl Arrivals {
             Arrival { earliest: now, latest: now, offset: self.read_bytes }
         };
         let result = read(socket);
+        let has_backlog = is_delayed && has_unread(socket);
         if let Poll::Ready(Ok(bytes @ 1..)) = result {
-            if self.read_bytes == 0 || arrival.earliest != self.last.earliest {
+            if !self.is_mid_backlog {
                 self.last = arrival;
             }
+            self.is_mid_backlog = has_backlog;
             self.read_bytes += bytes as u64;
         }
-        let has_backlog = is_delayed && has_unread(socket);
         self.unread_since = if has_backlog { arrival.earliest } else { now };
         self.is_waiting = result.is_pending() && !has_backlog;
         result

@@ -256,6 +256,20 @@ def test_a_stall_refuses_no_write_that_has_time_left(node: Node) -> None:
     assert list(map(last_status, [patient, during, queued, after, new, retrying])) == [204] * 6
 
 
+def test_a_fresh_write_does_not_inherit_the_age_of_the_request_before_it() -> None:
+    with Cluster(2) as cluster:
+        first, second = cluster.nodes
+        assert ask(first, "PUT", f"{KEYS}/k?level=all&timeout=30s", b"1").status == 204
+        with second.frozen(), send(first.http_port) as connection, connection.makefile("rb") as responses:
+            # The node does not read from the connection again until this request has timed out.
+            connection.sendall(request("GET", f"{KEYS}/k?level=all&timeout=3s"))
+            time.sleep(1)
+            with first.frozen():
+                time.sleep(5.3)
+                connection.sendall(request("PUT", f"{KEYS}/k2?level=one&timeout=5s", b"2", {"Connection": "close"}))
+            assert re.findall(rb"HTTP/1.1 (\d+)", responses.read())[1:] == [b"204"]
+
+
 @pytest.mark.usefixtures("unchanged")
 def test_a_fresh_pipelined_request_does_not_hide_the_age_of_earlier_ones(
     node: Node,
