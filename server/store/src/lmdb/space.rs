@@ -5,8 +5,8 @@
 //! disk has ample free space, the worst-case space for a group of writes is reserved in the file system *before* its
 //! transaction, while rejecting it is still safe. If that much is not available, the group may still fit into free
 //! pages. That can't be known in advance: a long value needs adjacent pages, and the most recently freed pages can't be
-//! reused yet. A commit that then fails is attributed to the full disk ([`Space::is_disk_full`]). A soft and a hard
-//! limit keep space for deletes, which need new pages before they free any.
+//! reused yet. A commit that then fails is attributed to the full disk ([`Provision::is_disk_full`]). A soft and a
+//! hard limit keep space for deletes, which need new pages before they free any.
 
 use std::{
     cell::Cell,
@@ -156,6 +156,13 @@ enum Backing {
     Pages,
     /// The disk had enough.
     Disk,
+}
+
+/// How the space for a commit was provided. It tells a full disk from a failing one if that commit fails.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Provision {
+    backing: Backing,
+    worst_bytes: u64,
 }
 
 /// How a file system treats space that a file has taken.
@@ -332,23 +339,14 @@ impl Space {
         self.disk().available_bytes / u64::from(self.shards) >= HEADROOM_BYTES + HEADROOM_FACTOR * worst_bytes
     }
 
-    /// Whether a full disk explains the failed commit of the group that was prepared last. This holds only if LMDB has
-    /// not failed for good: it writes pages first and its header last, so nothing was changed then, and the next group
-    /// may be tried.
+    /// The provision for the group that was prepared last, and for the changes that were pending then.
+    pub(crate) fn provision(&self) -> Provision {
+        Provision { backing: self.backing, worst_bytes: self.worst_bytes }
+    }
+
+    /// Whether a full disk explains the failed commit of the group that was prepared last.
     pub(crate) fn is_disk_full(&self, error: &heed::Error) -> bool {
-        match error {
-            // The error that LMDB gives when the disk fills up in the middle of a write.
-            heed::Error::Io(error) if Errno::from_io_error(error) == Some(Errno::IO) => {
-                match self.backing {
-                    Backing::Reserved => false,
-                    Backing::Pages => true,
-                    // Judged by the free space now, which some file systems only estimate.
-                    Backing::Disk => filesystem::available_bytes(&self.file) < self.worst_bytes + STEP_BYTES_MAX,
-                }
-            }
-            heed::Error::Io(error) => is_out_of_space(error),
-            _ => false,
-        }
+        self.provision().is_disk_full(error, &self.file)
     }
 
     /// Where the file has to end after a group. Deletes may go beyond a size limit that is lower than what was stored
@@ -375,6 +373,27 @@ impl Space {
 
     fn is_allocated(&self, end: u64) -> bool {
         end <= self.allocated_bytes
+    }
+}
+
+impl Provision {
+    /// Whether a full disk explains the commit to `file` that has just failed. This holds only if LMDB has not failed
+    /// for good: it writes pages first and its header last, so nothing was changed then, and the next group may be
+    /// tried.
+    pub(crate) fn is_disk_full(self, error: &heed::Error, file: &File) -> bool {
+        match error {
+            // The error that LMDB gives when the disk fills up in the middle of a write.
+            heed::Error::Io(error) if Errno::from_io_error(error) == Some(Errno::IO) => {
+                match self.backing {
+                    Backing::Reserved => false,
+                    Backing::Pages => true,
+                    // Judged by the free space now, which some file systems only estimate.
+                    Backing::Disk => filesystem::available_bytes(file) < self.worst_bytes + STEP_BYTES_MAX,
+                }
+            }
+            heed::Error::Io(error) => is_out_of_space(error),
+            _ => false,
+        }
     }
 }
 

@@ -23,7 +23,7 @@ impl Writer {
     pub(super) fn build_indexes(&mut self) -> bool {
         let shard = Arc::clone(&self.shard);
         let skipped = shard.indexes.skipped.load(Ordering::Relaxed);
-        if skipped >= SKIPPED_MIN && self.log.checkpoint_if_below(2 * skipped) {
+        if skipped >= SKIPPED_MIN && self.log.checkpoint_if_below(2 * skipped, &self.space) {
             shard.indexes.skipped.store(0, Ordering::Relaxed);
         }
         let aborted = |error: ReadError| AbortReason::by(error.kind(), &error);

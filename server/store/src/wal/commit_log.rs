@@ -19,13 +19,14 @@ use std::{
 
 use dynamo::ident::StoreKey;
 use journal::{Disk, Folder, Journal, JournalError, Position, Settings};
+use rustix::io::Errno;
 
 use super::{
     abort_reason::AbortReason,
     checkpoint_policy::{JOURNAL_BYTES_MAX, OverlayMax, OverlaySize},
     overlay::Overlay,
     prefetch,
-    shared_tables::SharedTables,
+    shared_tables::{SharedTables, has_failed},
 };
 use crate::{
     bug::{self, Bug},
@@ -42,7 +43,7 @@ use crate::{
         packing_writer::{RecordChanges, put},
         pages::Pages,
         schema::{METADATA, METADATA_IN_BLOCKS, RECORDS},
-        space::{GROUP_BYTES_MIN, NoSpace, Space, SpaceNeeded, SpaceUsage},
+        space::{GROUP_BYTES_MIN, NoSpace, Provision, Space, SpaceNeeded, SpaceUsage},
         traits::Journalled,
     },
 };
@@ -150,9 +151,18 @@ struct Retry {
 
 /// The thread that brings frozen overlays into the tables.
 struct Checkpointer {
-    overlays: Option<mpsc::Sender<(Arc<Overlay>, Position)>>,
+    overlays: Option<mpsc::Sender<Checkpoint>>,
     results: mpsc::Receiver<heed::Result<()>>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// A request to the checkpoint thread.
+struct Checkpoint {
+    overlay: Arc<Overlay>,
+    end: Position,
+    /// Set if the writer does not wait for the result. The thread then recognizes a full disk itself, because by the
+    /// time the writer sees the failure, space may have been freed and reserved for later groups.
+    provision: Option<Provision>,
 }
 
 /// Why a commit failed.
@@ -482,7 +492,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         #[cfg(test)]
         let is_waiting = is_waiting || self.is_manual;
         if !is_waiting && self.overlay_max.is_due(self.active, self.is_urgent(), Instant::now()) {
-            self.begin_checkpoint();
+            self.begin_checkpoint(Some(space.provision()));
         }
         if self.heavy_at.elapsed() >= JOURNAL_IDLE { self.shrink(SEGMENTS_AT_ONCE) } else { Ok(()) }
     }
@@ -492,10 +502,10 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
     }
 
     /// Begins a checkpoint early if it would write at most `entries` entries. Returns whether none is left waiting.
-    pub(crate) fn checkpoint_if_below(&mut self, entries: u64) -> bool {
+    pub(crate) fn checkpoint_if_below(&mut self, entries: u64, space: &Space) -> bool {
         let is_free = self.running.is_none() && !self.is_waiting() && self.tables.pause().is_none();
         if is_free && (1..=entries).contains(&self.active.entries) {
-            self.begin_checkpoint();
+            self.begin_checkpoint(Some(space.provision()));
         }
         self.active.entries == 0
     }
@@ -571,12 +581,12 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         if !self.end_checkpoint(timeout)? {
             return Ok(false);
         }
-        self.begin_checkpoint();
+        self.begin_checkpoint(None);
         self.end_checkpoint(timeout.saturating_sub(began.elapsed()))
     }
 
     /// Freezes the active overlay and has it brought into the tables, unless it is empty.
-    fn begin_checkpoint(&mut self) {
+    fn begin_checkpoint(&mut self, provision: Option<Provision>) {
         if self.active.entries > 0 {
             self.frozen = std::mem::take(&mut self.active);
             self.tables.entries_left.store(self.frozen.entries, Ordering::Relaxed);
@@ -585,7 +595,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             if bug::is_on(Bug::ReleaseBeforeCheckpoint) {
                 self.journal.release(end);
             }
-            self.checkpointer.begin(self.tables.overlays.freeze(), end);
+            self.checkpointer.begin(Checkpoint { overlay: self.tables.overlays.freeze(), end, provision });
         }
     }
 
@@ -637,7 +647,7 @@ fn is_ahead(filled: f64, left: f64) -> bool {
 
 impl Checkpointer {
     fn start<T: Journalled + 'static>(part: &str, tables: Arc<SharedTables<T>>) -> io::Result<Self> {
-        let (overlays, frozen) = mpsc::channel::<(Arc<Overlay>, Position)>();
+        let (overlays, frozen) = mpsc::channel::<Checkpoint>();
         let (results_in, results) = mpsc::channel();
         let name = part.to_owned();
         #[cfg(test)]
@@ -645,11 +655,16 @@ impl Checkpointer {
         let run = move || {
             #[cfg(test)]
             bug::switch_on(made);
-            for (overlay, end) in frozen {
+            for Checkpoint { overlay, end, provision } in frozen {
                 if bug::is_on(Bug::RemoveFrozenEarly) {
                     tables.overlays.remove_frozen();
                 }
                 let stored = overlay.read(|changes| store_in_parts(&tables, changes, end));
+                let stored = stored.map_err(|error| {
+                    let current = tables.current();
+                    let is_full = provision.is_some_and(|provision| provision.is_disk_full(&error, current.file()));
+                    if is_full && !has_failed(current.env()) { io::Error::from(Errno::NOSPC).into() } else { error }
+                });
                 match &stored {
                     Ok(()) => tables.overlays.remove_frozen(),
                     Err(_) => tables.reopen_if_failed(&name),
@@ -664,9 +679,9 @@ impl Checkpointer {
     }
 
     /// If the thread has ended in a panic, its missing result shows it.
-    fn begin(&self, overlay: Arc<Overlay>, end: Position) {
+    fn begin(&self, checkpoint: Checkpoint) {
         if let Some(overlays) = &self.overlays {
-            let _ = overlays.send((overlay, end));
+            let _ = overlays.send(checkpoint);
         }
     }
 }

@@ -381,6 +381,35 @@ fn a_journal_that_fits_nowhere_is_served_from_memory_until_there_is_space() {
 }
 
 #[test]
+fn a_checkpoint_that_found_the_disk_full_does_not_fail_the_shard_once_there_is_space() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(disk) = Disk::mount(directory.path(), 64) else {
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        return;
+    };
+    // The journal exceeds the memory limit, so a checkpoint starts at once.
+    let config = StoreConfig { overlay_bytes_max: 16 << 10, ..crashed_copy(&disk.path().join("node")) };
+    let hog = Hog::fill(&disk);
+    // LMDB reports a write that only partly fits as an I/O error.
+    leave_free(&disk.path().join("hog"), 256 << 10);
+    let store = open(&config);
+    // The idle writer learns of the failure only after the next write, which reserves space.
+    thread::sleep(Duration::from_secs(1));
+    drop(hog);
+    assert!(is_stored(&Worker::new(&store).one(put("accepted", "again"))));
+    let report = store.verify();
+    assert!(store.status().is_sound(), "{:?}", store.status());
+    assert!(report.is_sound() && report.sound == JOURNALED as u64 + 1, "{report:?}");
+}
+
+/// Shortens the file that fills a disk.
+fn leave_free(hog: &Path, bytes: u64) {
+    let file = File::options().write(true).open(hog).unwrap();
+    file.set_len(file.metadata().unwrap().len() - bytes).unwrap();
+    file.sync_all().unwrap();
+}
+
+#[test]
 fn a_shard_that_cannot_be_verified_on_a_full_disk_stays_damaged_and_readable() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount(directory.path(), 64) else {

@@ -130,7 +130,7 @@ impl Schedule<'_> {
                 0..45 => self.write(&engine, false)?,
                 45..55 => self.write(&engine, true)?,
                 55..70 if !is_running => {
-                    engine.log.borrow_mut().begin_checkpoint();
+                    engine.log.borrow_mut().begin_checkpoint(None);
                     true
                 }
                 55..70 => engine.log.borrow_mut().end_checkpoint(Duration::MAX).is_ok(),
@@ -154,7 +154,7 @@ impl Schedule<'_> {
                 93..97 if !is_running => {
                     let (mut log, parts) = (engine.log.borrow_mut(), self.random.below(3) as usize);
                     engine.tables.parts_until_failure.store(parts, Ordering::Relaxed);
-                    log.begin_checkpoint();
+                    log.begin_checkpoint(None);
                     let _ = log.end_checkpoint(Duration::MAX);
                     false
                 }
