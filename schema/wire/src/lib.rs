@@ -58,7 +58,7 @@ pub use direct_method::DirectMethod;
 pub use direct_server::MethodId;
 pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
-pub use socket::{listen_reuseport, tune};
+pub use socket::{limit_retransmission, listen_reuseport, tune};
 pub use time::{TIMES, parse_seconds};
 pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_within};
 pub use writer::flush_all;

@@ -77,6 +77,23 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Ends the connection if the peer acknowledges none of the sent data for `limit`, and discards that data. Otherwise
+/// the kernel keeps retransmitting it even after the socket is closed. This has an effect only on Linux.
+///
+/// # Errors
+/// Those of the operating system.
+pub fn limit_retransmission(socket: &crate::Socket, limit: Duration) -> io::Result<()> {
+    let stream = match socket {
+        crate::Socket::Plain(stream) => stream,
+        crate::Socket::Encrypted(stream) => stream.get_ref().0,
+    };
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    SockRef::from(stream).set_tcp_user_timeout(Some(limit))?;
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    let _ = (stream, limit);
+    Ok(())
+}
+
 /// Listens on `address` in a way that lets several listeners of this process share the port: the kernel deals out new
 /// connections among them. Call it inside a tokio runtime.
 ///

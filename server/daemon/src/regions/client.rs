@@ -47,6 +47,10 @@ const HEAD_START: Duration = Duration::from_millis(500);
 /// waits behind megabytes of records.
 const BUSY_LINK_FACTOR: u32 = 8;
 
+/// How long TCP keeps trying to deliver a call to another region. A forwarded strong write that arrived later, when a
+/// partition heals, would overwrite what was written meanwhile. A ping gives up after the same silence.
+const RETRANSMISSION_MAX: Duration = Duration::from_secs(5);
+
 /// The timeout for finalizing an upgrade in another region: enough for its gateway to query all members twice.
 const FINALIZE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -212,8 +216,9 @@ impl RegionClient {
     }
 
     async fn open_gateway(&self, region: &Region, address: &str) -> Result<Connection, Failure> {
-        let (node, connection) =
-            start_rpc(&self.connector, self.connector.dial(address, Duration::MAX).await.map_err(unavailable)?);
+        let socket = self.connector.dial(address, Duration::MAX).await.map_err(unavailable)?;
+        wire::limit_retransmission(&socket, RETRANSMISSION_MAX).map_err(unavailable)?;
+        let (node, connection) = start_rpc(&self.connector, socket);
         let mut request = node.hello_request();
         introduction(&self.connector, Role::Region, "").encode(request.get().init_request());
         let response = request.send().promise.await.map_err(unavailable)?;

@@ -1,0 +1,29 @@
+"""A strong write that a secondary region forwards during a partition must not arrive long after its client gave up."""
+
+import time
+
+import pytest
+from region_clusters import Regions
+from workloads import STRONG
+
+import quorate
+
+pytestmark = pytest.mark.long
+
+
+def test_a_forwarded_write_is_not_delivered_when_a_long_partition_heals(world: Regions) -> None:
+    eu, us = world.apart(round_trip_ms=10).linked(STRONG, eu=1, us=1)
+    with us.network():
+        us.db.bucket("strong").put("k", b"first")
+        impatient = us.connect(timeout=2, attempt_timeout=2).bucket("strong")
+        impatient.get("k")
+        world.sites.cut("us")
+        with pytest.raises(quorate.QuorateError) as failure:
+            impatient.put("k", b"given up")
+    assert failure.value.maybe_applied
+    time.sleep(5)
+    eu.db.bucket("strong").put("k", b"latest")
+    world.sites.heal()
+    # TCP would retransmit about 13 seconds after the first try.
+    time.sleep(10)
+    assert eu.db.bucket("strong").get("k").value == b"latest"
