@@ -380,7 +380,7 @@ impl Native {
         Ok(self.connected()?.client.cached_ring().members.iter().map(|member| member.name.clone()).collect())
     }
 
-    /// Makes a call with the bucket and options of the update or scan that it continues.
+    /// Submits a follow-up call, with the bucket and options of the update or scan that it continues.
     fn ask_again(&mut self, request: impl Into<Request>, token: u64, withdrawable: bool) -> napi::Result<()> {
         let target = self.connected()?.target.clone();
         self.ask(request.into(), &CallOptions::default(), &target, token, withdrawable)
@@ -403,7 +403,7 @@ impl Native {
         Ok(())
     }
 
-    /// Answers a call that could not be made. Like every answer, the error arrives later, through the outbox.
+    /// Fails a call that could not be submitted. Like every result, the error is delivered later, through the outbox.
     fn refuse(&self, token: u64, error: Option<Error>) {
         if let Some(error) = error {
             self.outbox.deliver(token, Err(error));
@@ -465,8 +465,8 @@ impl Connected {
 }
 
 impl ObjectFinalize for Native {
-    /// The object was garbage-collected, or its environment ends, so no caller waits any more. Operations are not sent (again),
-    /// and dropping the client closes it.
+    /// Runs when the object is garbage-collected or its environment is torn down, so no caller is waiting. Pending
+    /// operations are not sent or retried, and dropping the client closes it.
     fn finalize(self, _env: Env) -> napi::Result<()> {
         self.outbox.abandon();
         Ok(())
@@ -477,7 +477,7 @@ fn token(slot: u32, generation: u32) -> u64 {
     u64::from(slot) | u64::from(generation) << u32::BITS
 }
 
-/// An invalid call, which only a TypeScript package of another version makes.
+/// The error for an invalid call, which can only come from a TypeScript package of a different version.
 fn misused() -> napi::Error {
     napi::Error::from_reason(
         "quorate: the native addon and the JavaScript package have different versions; reinstall the package",

@@ -79,7 +79,7 @@ impl NativeLog {
 }
 
 impl Drop for NativeLog {
-    /// An environment that ends does not unsubscribe.
+    /// An environment that is torn down does not unsubscribe.
     fn drop(&mut self) {
         self.stop();
     }

@@ -33,7 +33,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Encodes an answer, replacing the one before it.
+    /// Encodes an answer, overwriting the previous one.
     pub(crate) fn write(&mut self, token: u64, result: Result<Answer, Error>) {
         self.bytes.clear();
         self.bytes.put_bytes(0, HEADER_BYTES);
@@ -117,7 +117,7 @@ impl Writer {
         self.value(&sibling.value);
         self.bytes.put_u32_le(sibling.value_bytes);
         self.bytes.put_u64_le(sibling.clock);
-        // Big-endian, so that its hexadecimal text is the usual one.
+        // Big-endian, so that its hex encoding matches the usual text form.
         self.bytes.put_u128(sibling.hash);
         self.bytes.put_u64_le(sibling.expires);
     }
@@ -161,7 +161,7 @@ impl Writer {
         }
     }
 
-    /// Encodes a part of an answer, which the reader can skip or read by itself.
+    /// Encodes a length-prefixed part of an answer, which the reader can skip or decode separately.
     fn part(&mut self, write: impl FnOnce(&mut Self) -> Kind) {
         let (at, apart_before) = (self.bytes.len(), self.apart_count);
         self.bytes.put_bytes(0, PART_HEADER_BYTES);
@@ -203,7 +203,7 @@ impl Writer {
         self.bytes.put_slice(context.as_bytes());
     }
 
-    /// A value, or the mark that it is passed separately.
+    /// Encodes a value inline, or a sentinel if it is passed in a separate buffer.
     fn value(&mut self, value: &Bytes) {
         if value.len() > VALUE_BYTES_WITHIN {
             self.bytes.put_u32_le(ABSENT_LENGTH);
@@ -225,7 +225,7 @@ impl Writer {
         }
     }
 
-    /// The number of items in memory, always below 2^32.
+    /// Encodes a count of in-memory items, which is always below 2^32.
     fn count(&mut self, count: usize) {
         self.bytes.put_u32_le(count as u32);
     }

@@ -80,14 +80,13 @@ pub(crate) enum RequestKind {
     Call(Request),
     /// A call with an invalid argument.
     Refused(Error),
-    /// A lock to take.
+    /// A request to acquire a lock.
     Lock { entry: PutEntry, wait: Duration, auto_renew: bool },
-    /// An update of a key, step by step, with the time to live of its result if that is set.
+    /// A multi-step update of a key, with an optional TTL for its result.
     Update(Bytes, Option<Duration>),
     /// A scan, page by page.
     Scan(ScanOptions, ScanRange),
-    /// A watch, page by page.
-    /// With whether it resyncs after a gap.
+    /// A watch, page by page. The flag says whether it resyncs after a gap.
     Watch(WatchOptions, bool, Segment),
     /// A change feed, page by page.
     Feed { since: String, existing: bool, segment: Segment },
@@ -197,7 +196,7 @@ fn time(rest: &mut Bytes) -> Result<Option<Duration>, Malformed> {
     Ok(milliseconds(rest.try_get_f64_le()?))
 }
 
-/// A date before 1970 becomes the Unix epoch, which has passed as well.
+/// Decodes a date. One before 1970 is clamped to the Unix epoch, which is also in the past.
 fn date(rest: &mut Bytes) -> Result<SystemTime, Malformed> {
     // Whole milliseconds, which a conversion through seconds would round.
     let since_epoch = Duration::from_millis(rest.try_get_f64_le()? as u64);
@@ -219,7 +218,7 @@ fn context(rest: &mut Bytes) -> Result<Option<Context>, Malformed> {
     }
 }
 
-/// Bytes that follow their length.
+/// Decodes a length-prefixed byte string.
 fn text(rest: &mut Bytes) -> Result<Bytes, Malformed> {
     let length = rest.try_get_u32_le()?;
     take(rest, length)

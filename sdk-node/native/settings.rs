@@ -7,7 +7,7 @@ use quorate::{Builder, Client};
 
 use crate::request::{ATOMIC, EACH_QUORUM, LEVELS};
 
-/// The default name by which the nodes log this client.
+/// The default client name, which appears in the nodes' logs.
 const NAME: &str = concat!("quorate-node/", env!("CARGO_PKG_VERSION"));
 
 include!("generated/options.rs");

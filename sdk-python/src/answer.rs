@@ -99,7 +99,7 @@ impl<'py> Conversion<'_, 'py> {
         Ok(PyList::new(self.py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
     }
 
-    /// A list with an object for each result: the value, or the exception in its place.
+    /// Builds a list with one item per result: its value, or its exception.
     fn each<T>(
         &self,
         results: impl Iterator<Item = Result<T, Error>>,

@@ -20,11 +20,11 @@ use quorate::{
 
 use crate::{context::Context, error, format::Format};
 
-/// An optional argument as the interpreter passes it; `None` takes the bucket's default.
+/// An optional argument as the interpreter passes it. `None` selects the bucket's default.
 pub(crate) type Optional<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
 
-/// A key or value: the bytes of a `str`, or of anything with a buffer. They are copied, because the caller may change
-/// its buffer while the I/O thread reads.
+/// Converts a key or value: a `str`, or any object that supports the buffer protocol. The bytes are copied, because the
+/// caller may modify its buffer while the I/O thread reads it.
 pub(crate) fn data(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
     if let Ok(bytes) = object.cast::<PyBytes>() {
         return Ok(Bytes::copy_from_slice(bytes.as_bytes()));
@@ -83,7 +83,7 @@ pub(crate) fn level_by_name(level: &Bound<'_, PyAny>) -> PyResult<Consistency> {
     Ok(Consistency { level: Some(level), ..Consistency::default() })
 }
 
-/// A bucket with this level as its default.
+/// Sets a bucket's default consistency level.
 pub(crate) fn at_level(bucket: Bucket, level: Consistency) -> Bucket {
     match level {
         Consistency::ATOMIC => bucket.atomic(),
@@ -92,7 +92,7 @@ pub(crate) fn at_level(bucket: Bucket, level: Consistency) -> Bucket {
     }
 }
 
-/// A client with this level as its default.
+/// Sets a client's default consistency level.
 pub(crate) fn client_at_level(builder: Builder, level: Consistency) -> Builder {
     match level {
         Consistency::ATOMIC => builder.atomic(),
@@ -105,13 +105,13 @@ pub(crate) fn conflict_rule(rule: &Bound<'_, PyAny>) -> PyResult<ConflictRule> {
     bridge::parse_conflict_rule(&text(rule, "conflict_rule")?).map_err(|cause| error::raised(rule.py(), &cause))
 }
 
-/// A text.
+/// Converts a string.
 pub(crate) fn text(text: &Bound<'_, PyAny>, what: &str) -> PyResult<String> {
     let Ok(text) = text.cast::<PyString>() else { return Err(PyTypeError::new_err(format!("{what}: expected str"))) };
     Ok(text.to_str()?.to_owned())
 }
 
-/// A number of replicas; 0 leaves it to the level.
+/// Converts a replica count. 0 means the consistency level's count.
 pub(crate) fn replicas(count: Optional<'_, '_>, what: &str) -> PyResult<u8> {
     let Some(count) = count else { return Ok(0) };
     let wide = integer(count, what)?;
@@ -121,7 +121,7 @@ pub(crate) fn replicas(count: Optional<'_, '_>, what: &str) -> PyResult<u8> {
         .ok_or_else(|| error::invalid(count.py(), &format!("{what}: {wide} is not a valid number of replicas")))
 }
 
-/// A pair of an index and a total; the whole key space by default.
+/// Converts an `(index, total)` pair into a segment. The default is the whole key space.
 pub(crate) fn segment(pair: Optional<'_, '_>) -> PyResult<Segment> {
     let Some(pair) = pair else { return Ok(Segment::WHOLE) };
     let [index, total]: [i64; 2] =
@@ -130,13 +130,13 @@ pub(crate) fn segment(pair: Optional<'_, '_>) -> PyResult<Segment> {
     segment().ok_or_else(|| error::invalid(pair.py(), "segment: the index must be from 0 to total - 1"))
 }
 
-/// An integer that is not negative.
+/// Converts a non-negative integer.
 pub(crate) fn size(count: &Bound<'_, PyAny>, what: &str) -> PyResult<usize> {
     let wide = integer(count, what)?;
     usize::try_from(wide).map_err(|_| error::invalid(count.py(), &format!("{what}: {wide} is negative")))
 }
 
-/// A number of seconds, or a `timedelta`.
+/// Converts a number of seconds or a `timedelta`.
 pub(crate) fn duration(seconds: Optional<'_, '_>, what: &str) -> PyResult<Option<Duration>> {
     static TIMEDELTA: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let Some(seconds) = seconds else { return Ok(None) };
@@ -154,7 +154,7 @@ pub(crate) fn duration(seconds: Optional<'_, '_>, what: &str) -> PyResult<Option
         .map_err(|_| error::invalid(seconds.py(), &format!("{what}: {number} is not a valid number of seconds")))
 }
 
-/// A `datetime` with a time zone. A naive one could mean local time or UTC.
+/// Converts a timezone-aware `datetime`. A naive one could mean local time or UTC.
 pub(crate) fn time(time: &Bound<'_, PyAny>, what: &str) -> PyResult<SystemTime> {
     static DATETIME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     if !time.is_instance(DATETIME.import(time.py(), "datetime", "datetime")?)? {
@@ -168,17 +168,17 @@ pub(crate) fn time(time: &Bound<'_, PyAny>, what: &str) -> PyResult<SystemTime> 
     Ok(SystemTime::UNIX_EPOCH + Duration::from_micros((seconds.max(0.0) * 1e6).round() as u64))
 }
 
-/// A prefix or bound; empty if there is none.
+/// Converts an optional prefix or bound. The default is empty.
 pub(crate) fn data_or_empty(object: Optional<'_, '_>, what: &str) -> PyResult<Bytes> {
     object.map_or_else(|| Ok(Bytes::new()), |object| data(object, what))
 }
 
-/// A token to resume from; empty if there is none.
+/// Converts an optional resume token. The default is empty.
 pub(crate) fn text_or_empty(object: Optional<'_, '_>, what: &str) -> PyResult<String> {
     object.map_or_else(|| Ok(String::new()), |object| text(object, what))
 }
 
-/// A context. Bytes are not accepted.
+/// Converts a context. Raw bytes are not accepted.
 pub(crate) fn context(context: Optional<'_, '_>) -> PyResult<Option<quorate::Context>> {
     let Some(context) = context else { return Ok(None) };
     match context.cast::<Context>() {
@@ -189,7 +189,7 @@ pub(crate) fn context(context: Optional<'_, '_>) -> PyResult<Option<quorate::Con
     }
 }
 
-/// Many keys. A single `str` or `bytes` is rejected, although it is iterable.
+/// Converts an iterable of keys. A single `str` or `bytes` is rejected, although it is iterable.
 pub(crate) fn keys(keys: &Bound<'_, PyAny>) -> PyResult<Vec<Bytes>> {
     if keys.is_instance_of::<PyString>() || keys.is_instance_of::<PyBytes>() {
         return Err(PyTypeError::new_err("keys: expected an iterable of keys, not a single key"));
@@ -231,7 +231,7 @@ pub(crate) fn delete_entries(keys: &Bound<'_, PyAny>) -> PyResult<Vec<DeleteEntr
     Ok(self::keys(keys)?.into_iter().map(|key| DeleteEntry { key, context: None }).collect())
 }
 
-/// Addresses: one text, or an iterable of them.
+/// Converts seed addresses: a string, or an iterable of strings.
 pub(crate) fn endpoints(endpoints: &Bound<'_, PyAny>) -> PyResult<String> {
     if let Ok(text) = endpoints.cast::<PyString>() {
         return Ok(text.to_str()?.to_owned());
@@ -249,7 +249,7 @@ pub(crate) fn endpoints(endpoints: &Bound<'_, PyAny>) -> PyResult<String> {
     Ok(all.join(","))
 }
 
-/// An integer.
+/// Converts an integer.
 pub(crate) fn integer(number: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
     number.extract::<i64>().map_err(|cause| match cause.is_instance_of::<PyTypeError>(number.py()) {
         true => PyTypeError::new_err(format!("{what}: expected an integer")),

@@ -56,7 +56,7 @@ struct Mailbox {
     future_options: Option<Py<PyDict>>,
 }
 
-/// Makes a call; its future belongs to the running loop.
+/// Submits a call, and returns a future on the running loop.
 pub(crate) fn call<'py>(
     caller: &Bound<'py, AsyncBucket>,
     request: Request,
@@ -68,7 +68,7 @@ pub(crate) fn call<'py>(
     let token = mailbox.calls().next_token();
     let is_alone = mailbox.calls().is_sequential();
     let mut lease = if is_alone { caller.get().place().native()?.lease_for(&request) } else { None };
-    // The call comes first, so that there is no future if it fails; its answer can't be missed, because this thread
+    // Submit first, so that no future is created if that fails. The answer can't be missed, because this same thread
     // drains answers later.
     let ticket = caller.get().place().ask(py, request, options, token, mailbox.outbox.here()?)?;
     lease.take_if(|lease| !lease.send());
@@ -85,7 +85,7 @@ pub(crate) fn call<'py>(
     Ok(future)
 }
 
-/// Connects; the future belongs to the running loop.
+/// Starts connecting, and returns a future on the running loop.
 pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<Bound<'_, PyAny>> {
     let (event_loop, mailbox) = running(py)?;
     let token = mailbox.calls().next_token();
@@ -95,7 +95,7 @@ pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<Bound<'_, Py
     Ok(future)
 }
 
-/// The future of a call was cancelled.
+/// Cancels the call of a future that was cancelled.
 pub(crate) fn withdraw(future: &Bound<'_, PyAny>) -> PyResult<()> {
     let py = future.py();
     let Ok((_, mailbox)) = running(py) else { return Ok(()) };
@@ -106,7 +106,7 @@ pub(crate) fn withdraw(future: &Bound<'_, PyAny>) -> PyResult<()> {
     Ok(())
 }
 
-/// The loop that runs in this thread, and its mailbox.
+/// Returns this thread's running loop and its mailbox.
 fn running(py: Python<'_>) -> PyResult<(Bound<'_, PyAny>, Arc<Mailbox>)> {
     static RUNNING: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let event_loop = RUNNING.import(py, "asyncio", "get_running_loop")?.call0()?;
@@ -152,14 +152,14 @@ fn watch_descriptor(event_loop: &Bound<'_, PyAny>) -> PyResult<Arc<Mailbox>> {
     Ok(mailbox)
 }
 
-/// For loops that can't watch descriptors: I/O threads have the loop call `drain`. That takes the interpreter's lock,
-/// but only once for all answers that are there.
+/// The fallback for loops that can't watch descriptors: I/O threads schedule `drain` on the loop. That takes the GIL,
+/// but only once for all available answers.
 fn watch_by_calls(event_loop: &Bound<'_, PyAny>) -> PyResult<Arc<Mailbox>> {
     let py = event_loop.py();
     let event_loop_reference = PyWeakrefReference::new(event_loop)?.unbind();
     let signal = Arc::new(Signal::calls(move || {
         let _guard = ExitGuard::new();
-        // This fails while the interpreter ends or after the loop was closed; then no caller waits.
+        // This fails during interpreter shutdown or after the loop was closed, when no caller is waiting.
         let _ = Python::try_attach(|py| -> PyResult<()> {
             let event_loop = event_loop_reference.bind(py).call0()?;
             let drain = event_loop.getattr(LOOP_ATTRIBUTE)?.getattr(intern!(py, "drain"))?;
@@ -173,7 +173,7 @@ fn watch_by_calls(event_loop: &Bound<'_, PyAny>) -> PyResult<Arc<Mailbox>> {
 
 #[pymethods]
 impl Owner {
-    /// Resolves the futures of all calls that have ended. Called by the loop.
+    /// Resolves the futures of all completed calls. Called by the loop.
     fn drain(&self, py: Python<'_>) -> PyResult<()> {
         error::guarded(py, || {
             self.0.signal.lower();
@@ -184,7 +184,7 @@ impl Owner {
         Ok(())
     }
 
-    /// The loop owns this object, which refers to the futures of open calls.
+    /// The loop owns this object, which refers to the futures of pending calls.
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.0.future_options)?;
         match self.0.calls.try_lock() {
@@ -217,7 +217,7 @@ impl Mailbox {
         }
     }
 
-    /// Resolves the futures of all calls that have ended. Returns whether there were any.
+    /// Resolves the futures of all completed calls. Returns whether there were any.
     fn drain(&self, py: Python<'_>) -> bool {
         let Some(outbox) = self.outbox.get() else { return false };
         let mut ended = self.calls().take_buffer();
@@ -253,7 +253,7 @@ impl Drop for Mailbox {
     }
 }
 
-/// Resolves the future of a call, unless it was cancelled a moment ago.
+/// Resolves the future of a call, unless it has just been cancelled.
 fn resolve(py: Python<'_>, open: Open, result: Result<Answer, Error>) {
     let outcome = error::guarded(py, || match open.purpose {
         Purpose::Call { caller, shape, .. } => caller.get().place().outcome(py, result, shape),
@@ -267,6 +267,6 @@ fn resolve(py: Python<'_>, open: Open, result: Result<Answer, Error>) {
         Ok(object) => future.call_method1(intern!(py, "set_result"), (object,)),
         Err(exception) => future.call_method1(intern!(py, "set_exception"), (exception,)),
     };
-    // This fails for a cancelled future, whose caller does not wait.
+    // This fails for a cancelled future, which no caller is awaiting.
     drop(told);
 }

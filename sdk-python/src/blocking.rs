@@ -31,7 +31,7 @@ thread_local! {
     static WAITER: RefCell<Option<(u64, Arc<Waiter>)>> = const { RefCell::new(None) };
 }
 
-/// Makes a call and waits for it.
+/// Submits a call and blocks until it completes.
 pub(crate) fn call<'py>(
     py: Python<'py>,
     place: &ClientBucket,
@@ -70,7 +70,7 @@ pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<ClientBucket
     place(py, wait(py, &waiter, None)?)
 }
 
-/// The client bucket from the answer of a connect call.
+/// Extracts the client's bucket from the result of a connect call.
 pub(crate) fn place(py: Python<'_>, result: Result<Answer, Error>) -> PyResult<ClientBucket> {
     match result.map_err(|cause| error::raised(py, &cause))? {
         Answer::Connected(client) => Ok(ClientBucket::of_client(client)),
@@ -78,7 +78,7 @@ pub(crate) fn place(py: Python<'_>, result: Result<Answer, Error>) -> PyResult<C
     }
 }
 
-/// Waits without the interpreter's lock. An error is an exception from a signal handler; the call is then abandoned.
+/// Waits with the GIL released. An error is an exception raised by a signal handler, and the call is then abandoned.
 fn wait(py: Python<'_>, waiter: &Arc<Waiter>, mut lease: Option<Lease>) -> PyResult<Result<Answer, Error>> {
     loop {
         let waited = py.detach(|| {
@@ -101,8 +101,8 @@ fn waiter() -> Arc<Waiter> {
     own.map_or_else(Waiter::new, |(_, waiter)| waiter)
 }
 
-/// Returns the waiter for the thread's next call. A waiter that was left is dropped, so that no late answer is taken
-/// for that of another call.
+/// Saves the waiter for the thread's next call. An abandoned waiter is dropped instead, so that a late answer is not
+/// mistaken for that of another call.
 fn keep(waiter: Arc<Waiter>) {
     if !waiter.is_left() {
         WAITER.with(|own| own.replace(Some((fork::generation(), waiter))));

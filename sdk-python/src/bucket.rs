@@ -27,11 +27,11 @@ use crate::{
     values,
 };
 
-/// A bucket whose calls block until they have ended.
+/// A bucket whose calls block until they complete.
 #[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct Bucket(ClientBucket);
 
-/// A bucket whose calls return a future of the running loop.
+/// A bucket whose calls return a future on the running event loop.
 #[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct AsyncBucket(ClientBucket);
 
@@ -275,7 +275,7 @@ macro_rules! methods {
 methods!(Bucket {});
 
 methods!(AsyncBucket {
-    /// Cancels a call: if it was not sent yet, it is not sent.
+    /// Cancels a call. If it has not been sent yet, it never will be.
     #[pyo3(signature = (call, /))]
     #[allow(clippy::unused_self)]
     fn withdraw(&self, call: &Bound<'_, PyAny>) -> PyResult<()> {

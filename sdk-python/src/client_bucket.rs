@@ -120,7 +120,7 @@ impl ClientBucket {
         Ok(self.own()?.client.cached_ring())
     }
 
-    /// Makes a call; an exception means that nothing was sent.
+    /// Submits a call. An exception means that nothing was sent.
     pub(crate) fn ask<S: Sink + 'static>(
         &self,
         py: Python<'_>,
@@ -181,7 +181,7 @@ impl Connection {
         self.client.get_or_make(|| {
             let builder = self.builder.clone().ok_or_else(error::forked)?;
             Python::attach(|py| {
-                // Not earlier: applications configure logging after their imports.
+                // Deferred until now, because applications configure logging after their imports.
                 log::install(py)?;
                 builder.lazy().map_err(|cause| error::raised(py, &cause))
             })

@@ -20,7 +20,7 @@ use crate::{
     thread_exit::ExitGuard,
 };
 
-/// The default name by which the nodes log this client.
+/// The default client name, which appears in the nodes' logs.
 const NAME: &str = concat!("quorate-python/", env!("CARGO_PKG_VERSION"));
 
 /// Blocks until the client is ready, unless it is lazy.
@@ -37,7 +37,7 @@ pub(crate) fn connect(py: Python<'_>, options: &Bound<'_, PyDict>, lazy: bool) -
     place.map(Bucket::new)
 }
 
-/// Connects; returns a future of the running loop.
+/// Starts connecting, and returns a future on the running event loop.
 #[pyfunction]
 #[pyo3(signature = (options, /))]
 pub(crate) fn connect_async<'py>(py: Python<'py>, options: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyAny>> {
@@ -73,7 +73,7 @@ include!("generated/options.rs");
 /// A keyword argument, with a conversion for each type of option in `bindings/table.toml`.
 struct ClientOption<'a, 'py> {
     name: &'a str,
-    /// `None` leaves it to the URL or the default.
+    /// With `None`, the URL's setting or the default applies.
     value: Optional<'a, 'py>,
 }
 
@@ -119,7 +119,8 @@ impl ClientOption<'_, '_> {
     }
 }
 
-/// The addresses of each region. A string is one region. A mapping is refused, because its keys would pass for hosts.
+/// Converts the addresses of each region. A string is one region. A mapping is rejected, because its keys would be
+/// mistaken for hosts.
 fn regions(value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     let each = |_| value.try_iter()?.map(|region| argument::endpoints(&region?)).collect::<PyResult<_>>();
     let wrong = || PyTypeError::new_err("failover: expected a list with the 'host:port' addresses of each region");

@@ -12,7 +12,8 @@ use quorate::{
 
 use crate::{argument, error, thread_exit::ExitGuard};
 
-/// The type and the texts of a counter, set or map, from the values of its key. `None` for any other value.
+/// Decodes a key's values as a counter, set or map, and returns its type and its content as strings. Returns `None` for
+/// any other value.
 #[pyfunction]
 #[pyo3(signature = (values, /))]
 pub(crate) fn view<'py>(

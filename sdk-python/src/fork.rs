@@ -21,7 +21,7 @@ use crate::error;
 /// The fork generation: a counter that is incremented in each child of `fork`.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
-/// A value that only the process that made it may use or drop.
+/// A value that only the process that created it may use or drop.
 pub(crate) struct ProcessBound<T> {
     made_in: u64,
     value: Option<T>,
@@ -93,7 +93,7 @@ impl<T> PerProcess<T> {
         Self(Box::new((ProcessBound::new(value), Self::new())).into())
     }
 
-    /// This process's value, if it has made one.
+    /// Returns this process's value, if it has created one.
     pub(crate) fn get(&self) -> Option<&T> {
         let (value, later) = &**self.0.get()?;
         value.get().or_else(|| later.get())

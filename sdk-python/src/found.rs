@@ -69,7 +69,7 @@ pub(crate) struct Proof {
     names: Names,
 }
 
-/// One version; its value is a Python object already.
+/// One version, whose value is already a Python object.
 struct Version {
     object: Py<PyBytes>,
     /// Everything but the value.
@@ -122,7 +122,7 @@ impl Found {
 
     /// Applies the resolver. Without one, siblings are an error.
     fn resolve<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        // A copy without the lock held, because a resolver is the application's code and may use this object.
+        // Clone the resolver and release the lock, because a resolver is application code and may use this object.
         let resolver = self.resolver().as_ref().map(|resolver| resolver.clone_ref(py));
         let Some(resolver) = resolver else { return Err(error::siblings(py, self.others.len() + 1)) };
         let value = resolver.bind(py).call1((PyList::new(py, self.decoded(py)?)?,))?;
@@ -335,9 +335,9 @@ pub(crate) fn hash_of(what: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A copy of a context, so that the reply it came in is not kept.
+/// Copies a context, so that it does not keep the reply's buffer alive.
 fn detached(context: &quorate::Context) -> quorate::Context {
     let bytes = Bytes::copy_from_slice(context.as_bytes());
-    // Only the length is checked, and this is the length of a context.
+    // This can't fail: only the length is validated, and these bytes come from a context.
     quorate::Context::from_bytes(bytes).unwrap_or(quorate::Context::EMPTY)
 }

@@ -29,7 +29,7 @@ pub(crate) struct Inbox {
     last_token: AtomicU64,
 }
 
-/// An answer on its way from the hub to the greenlet that converts it.
+/// An answer in transit from the hub to the greenlet that converts it.
 #[pyclass(frozen, module = "quorate._native")]
 struct Reply(Mutex<Option<Result<Answer, Error>>>);
 
@@ -87,7 +87,8 @@ impl<'py> Call<'py> {
         Ok(Some(Self { dispatcher, outbox: Arc::clone(inbox.outbox.here()?), token }))
     }
 
-    /// Runs other greenlets until the answer arrives. An error was thrown into this one, such as `gevent.Timeout`.
+    /// Yields to other greenlets until the answer arrives. An error is an exception thrown into this greenlet, such as
+    /// `gevent.Timeout`.
     pub(crate) fn wait(&self) -> PyResult<Result<Answer, Error>> {
         let py = self.dispatcher.py();
         let reply = self.dispatcher.call_method1(intern!(py, "wait"), (self.token,))?.cast_into::<Reply>()?;

@@ -29,7 +29,7 @@ mod values;
 
 use pyo3::pymodule;
 
-/// The private native part of the package `quorate`.
+/// The private native extension module of the `quorate` package.
 #[pymodule(gil_used = false)]
 mod _native {
     use pyo3::{

@@ -6,7 +6,7 @@ use quorate::bridge::{self, LockCall, Request};
 
 use crate::fork::ProcessBound;
 
-/// A lock that is requested or was granted.
+/// A requested or granted lock.
 #[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct LockHandle(pub(crate) ProcessBound<bridge::LockHandle>);
 
@@ -18,12 +18,12 @@ impl LockHandle {
 
 #[pymethods]
 impl LockHandle {
-    /// Releases the lock if it was granted, or once it is.
+    /// Abandons the request. If the lock has been granted, or is granted later, it is released.
     fn abandon(&self) {
         self.0.get().into_iter().for_each(bridge::LockHandle::abandon);
     }
 
-    /// Whether it is held, as far as the client knows. A child of `fork` holds none of its parent's locks.
+    /// Whether the lock is held, as far as the client knows. A forked child holds none of its parent's locks.
     fn is_held(&self) -> bool {
         self.0.get().is_some_and(bridge::LockHandle::is_held)
     }

@@ -7,7 +7,7 @@ use quorate::bridge::log::{self, Level, Record};
 
 use crate::thread_exit::ExitGuard;
 
-/// Whether there are records to pass on.
+/// Whether there are records to forward.
 static WAITING: AtomicBool = AtomicBool::new(false);
 
 /// The numeric values of Python's log levels.
@@ -34,8 +34,8 @@ pub(crate) fn install(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Passes all records to `logging`. An exception of a handler or filter goes to `sys.unraisablehook`, for each record:
-/// it must not replace the result of the call that happens to pass the records on.
+/// Forwards all records to `logging`. For each record, an exception from a handler or filter goes to
+/// `sys.unraisablehook`: it must not replace the result of the call that happens to forward the records.
 pub(crate) fn pass_on(py: Python<'_>) {
     if !WAITING.load(Ordering::Relaxed) || !WAITING.swap(false, Ordering::AcqRel) {
         return;

@@ -32,20 +32,20 @@ pub(crate) struct ScanPages(pub(crate) ProcessBound<Arc<bridge::ScanPages>>);
 
 #[pymethods]
 impl ScanPages {
-    /// The last page of a watch has arrived.
+    /// Acknowledges the watch's last page.
     fn taken(&self) -> PyResult<()> {
         self.0.here()?.taken();
         Ok(())
     }
 
-    /// Ends a watch, and the page that it waits for.
+    /// Closes a watch, and ends its pending page request.
     fn end(&self) {
         if let Some(pages) = self.0.get() {
             pages.end();
         }
     }
 
-    /// How far a watch has come with its last page.
+    /// Returns the watch's resume token as of its last page.
     fn token(&self) -> PyResult<String> {
         Ok(self.0.here()?.token())
     }
@@ -57,17 +57,17 @@ pub(crate) struct Update(pub(crate) ProcessBound<Arc<bridge::Update>>, pub(crate
 
 #[pymethods]
 impl Update {
-    /// The seconds left for merging.
+    /// The time left for merging, in seconds.
     fn remaining(&self) -> PyResult<f64> {
         Ok(self.0.here()?.remaining().as_secs_f64())
     }
 
-    /// The exception when merging was given up because no time was left.
+    /// Returns the exception to raise when a merge is abandoned because the update timed out.
     fn overdue<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         error::exception(py, &self.0.here()?.overdue())
     }
 
-    /// Ends the update: other updates of the key need not wait for it.
+    /// Ends the update, which unblocks other updates of the key.
     fn end(&self) {
         if let Some(update) = self.0.get() {
             update.end();
@@ -77,7 +77,7 @@ impl Update {
 
 impl Scanned {
     pub(crate) fn new(py: Python<'_>, mut listed: quorate::Scanned, names: &Names, format: &Format) -> PyResult<Self> {
-        // A copy, so that the reply it came in is not kept.
+        // Copy the key, so that it does not keep the reply's buffer alive.
         listed.key = Bytes::copy_from_slice(&listed.key);
         let found = listed.found.take().map(|found| {
             let (name, part) = (listed.name(), |part| listed.key.slice_ref(part));

@@ -88,7 +88,7 @@ pub fn forked_child() {
     waiter::forked_child();
 }
 
-/// Decodes a stored counter, set or map, such as the value of a watch's change, into the texts that [`Request::View`]
+/// Decodes a stored counter, set or map, such as the value of a watch's change, into the strings that [`Request::View`]
 /// returns. `None` for any other value.
 pub fn view(value: &Bytes) -> Option<(Kind, Vec<Bytes>)> {
     view_siblings(std::slice::from_ref(value))

@@ -163,7 +163,7 @@ impl Bucket {
         Self { handle: Arc::clone(self.handle.own()), ..self.clone() }.unordered()
     }
 
-    /// Lets calls overtake others on their keys. For the HTTP server, whose callers must not wait for each other.
+    /// Disables per-key ordering of calls. For the HTTP server, whose callers must not wait for each other.
     #[doc(hidden)]
     #[must_use]
     pub fn unordered(mut self) -> Self {
@@ -253,8 +253,8 @@ impl Bucket {
         Request::with_deadline(Arc::clone(self.handle.fresh()), operation, deadline, self.defaults)
     }
 
-    /// Starts a call that reads a key and then writes it. It takes its place among the client's calls on the key at once,
-    /// and later ones wait until `then` has ended, which must use the handle that it is given.
+    /// Starts a call that reads a key and then writes it. Its position among the client's calls on the key is fixed
+    /// immediately, and later calls wait until `then` has completed. `then` must use the handle that it is given.
     pub(crate) fn read_then<T, F>(
         &self,
         key: Bytes,
@@ -272,7 +272,7 @@ impl Bucket {
         Box::pin(self.handle.shared.run_guarded(guard, call))
     }
 
-    /// Where a key of this handle is stored. Every operation gets its address here, so all of them work in groups.
+    /// Returns the storage address of a key. Every operation gets its address here, so all of them work in groups.
     pub(crate) fn address(&self, key: impl IntoBytes) -> Address {
         Address::new(self.name.clone(), self.stored_key(key.into_bytes()))
     }
@@ -324,7 +324,7 @@ impl Bucket {
         BatchOptions { handle: Arc::clone(&self.handle), until, trace, order }
     }
 
-    /// A request that fails at once if its action could not be made.
+    /// Builds a request, which fails immediately if its action is an error.
     pub(crate) fn checked_request(&self, key: impl IntoBytes, action: Result<Action, Error>) -> Request {
         match action {
             Ok(action) => self.request(key, action),
@@ -343,7 +343,7 @@ impl fmt::Debug for Bucket {
     }
 }
 
-/// Whether it is a valid bucket name is checked with each operation, which then returns the error.
+/// The name is not validated here. Each operation validates it, and returns the error.
 fn name_bytes(name: &str) -> Bytes {
     match name {
         BUCKET_DEFAULT => Bytes::from_static(BUCKET_DEFAULT.as_bytes()),

@@ -69,8 +69,8 @@ pub struct EnsureBucket {
 }
 
 impl Client {
-    /// Creates a bucket unless it exists, and returns a handle that works at once. Any number of clients may call this
-    /// concurrently, at every start.
+    /// Creates a bucket unless it exists, and returns a handle that is usable immediately. Any number of clients may
+    /// call this concurrently, on every startup.
     ///
     /// Only the properties that you set are compared. If the bucket has them, nothing changes and no permission is
     /// needed. Creating it needs the `owner` permission. If it has other properties, the call fails with
@@ -90,7 +90,7 @@ impl Client {
         EnsureBucket { bucket: self.bucket(name), wanted: Wanted::default() }
     }
 
-    /// Lists the buckets that have properties of their own, evict or compress, sorted by name. It reads no keys, so
+    /// Lists the buckets that have custom properties, eviction or compression, sorted by name. It reads no keys, so
     /// other buckets are not listed.
     pub async fn buckets(&self) -> Result<Vec<BucketInfo>, Error> {
         on_io_thread(self.own_bucket(), async |client| list(&client).await).await
@@ -184,14 +184,15 @@ pub(crate) async fn list(client: &Client) -> Result<Vec<BucketInfo>, Error> {
     Ok(layout.buckets.keys().chain(with_options).collect::<BTreeSet<_>>().into_iter().map(info).collect())
 }
 
-/// Runs `work` where there are timers, with `bucket` as its client's own, until the returned future is dropped.
+/// Runs `work` on an I/O thread, which has timers, with `bucket` as its client's default bucket. Dropping the returned
+/// future cancels it.
 async fn on_io_thread<T: Send + 'static>(
     bucket: &Bucket,
     work: impl AsyncFnOnce(Client) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     bucket.ready().await?;
     let (client, (mut sender, receiver)) = (Client::of(bucket), oneshot::channel());
-    // If the thread has ended, the sender is dropped.
+    // If the thread has exited, the sender is dropped.
     bucket.handle().shared.queues[0].push_job(Box::new(move |_| {
         spawn_local(async move {
             tokio::select! {
@@ -204,7 +205,7 @@ async fn on_io_thread<T: Send + 'static>(
     receiver.await.map_err(|_| Error::closed())?
 }
 
-/// Repeats a step like an operation: while that may help, until the timeout, and unless the client fails fast.
+/// Retries a step like an operation: while the error is retryable, until the timeout, and unless the client fails fast.
 async fn retrying<T>(client: &Client, mut step: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
     let until = deadline::after(timeout(client));
     loop {

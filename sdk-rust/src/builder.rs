@@ -35,7 +35,7 @@ const WAITING: usize = 65_536;
 /// Maximum number of I/O threads. One is enough for half a million small operations a second.
 const IO_THREADS_MAX: usize = 64;
 
-/// Interval of the checks for a newer layout. A client that sends requests learns of it sooner, from the replies.
+/// The polling interval for a newer layout. A client that sends requests learns of one sooner, from the replies.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Configures a client. Unset options have the same defaults as [`Client::connect`](crate::Client::connect).
@@ -274,13 +274,13 @@ impl Builder {
         self
     }
 
-    /// Sets how long a region may be silent before the client leaves it. The default is 5 s.
+    /// Sets how long a region may be unresponsive before the client fails over. The default is 5 s.
     pub fn failover_after(mut self, silence: Duration) -> Self {
         self.explicit.failover_after = Some(silence);
         self
     }
 
-    /// Sets how long its own region must be healthy before the client returns. The default is 60 s.
+    /// Sets how long the client's own region must be healthy before the client fails back. The default is 60 s.
     pub fn failback_after(mut self, health: Duration) -> Self {
         self.explicit.failback_after = Some(health);
         self
@@ -306,8 +306,8 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum number of operations in flight. Additional operations are queued. The default is 1,024.
-    /// Writes leave a sixteenth of it to reads.
+    /// Sets the maximum number of operations in flight. Additional operations are queued. The default is 1,024. A
+    /// sixteenth of the limit is reserved for reads.
     pub fn in_flight(mut self, operations: usize) -> Self {
         self.config.in_flight_max = operations.max(1);
         self
@@ -360,11 +360,11 @@ impl Builder {
         Ok(config)
     }
 
-    /// The settings of all sources, and whether one of them requires TLS.
+    /// Merges the settings from all sources. Also returns whether any of them requires TLS.
     fn merged(&self) -> (Config, bool) {
         let (set, config) =
             (self.explicit.clone().or(self.url.clone()).or(self.environment.clone()), self.config.clone());
-        // The client adds these to the present time.
+        // Cap the timeouts, because the client adds them to the current time.
         let bounded = |time: Duration| time.min(deadline::TIMEOUT_MAX);
         let files = TlsFiles {
             ca: set.tls_ca.unwrap_or_default(),
@@ -395,7 +395,7 @@ impl Builder {
         (config, set.requires_tls)
     }
 
-    /// Keeps only the error of malformed text, which may contain a token.
+    /// Parses a URL. Malformed input may contain a token, so only its error is kept.
     fn parse(&mut self, text: &str) -> Url {
         Url::parse(text).unwrap_or_else(|error| {
             self.error.get_or_insert(error);

@@ -49,7 +49,7 @@ impl Client {
         Self::builder().endpoints(endpoints.as_ref()).connect().await
     }
 
-    /// Connects to the cluster that the environment names. See [`Builder::from_env`].
+    /// Connects to the cluster specified by environment variables. See [`Builder::from_env`].
     pub async fn from_env() -> Result<Self, Error> {
         Builder::from_env().connect().await
     }
@@ -123,7 +123,7 @@ impl Client {
         self.bucket.update(key, merge).await
     }
 
-    /// Extends the life of a key in the default bucket. See [`Bucket::touch`].
+    /// Extends the TTL of a key in the default bucket. See [`Bucket::touch`].
     pub fn touch(&self, key: impl IntoBytes, ttl: Duration) -> Touch {
         self.bucket.touch(key, ttl)
     }
@@ -242,7 +242,7 @@ impl Client {
             released::check_context(context).map_err(Error::from_failure)?;
         }
         let operation = operation.into();
-        // The bucket's level applies instead of the client's, but no bucket can provide these two.
+        // The bucket's level overrides the client's, except for these two levels, which a bucket can't have.
         let level = Some(self.shared().config.level).filter(|level| level.is_atomic() || level.is_each_quorum());
         self.bucket.handle().submit_as(
             level.unwrap_or_default(),
@@ -308,7 +308,7 @@ impl Builder {
         Ok(Client::new(bootstrap::prepare(self.into_config()?)))
     }
 
-    /// A lazy client whose files have been read.
+    /// Creates a lazy client, and loads its files.
     pub(crate) fn loaded(self) -> Result<Client, Error> {
         let client = self.lazy()?;
         client.shared().config.load()?;

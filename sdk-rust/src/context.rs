@@ -71,7 +71,7 @@ impl FromStr for Context {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        // Some encoders pad. Padding alone is not a valid text form, and must not be taken for the empty context, which
+        // Some encoders add padding. Padding alone is invalid, and must not be mistaken for the empty context, which
         // replaces nothing.
         let bare = text.strip_suffix("==").or_else(|| text.strip_suffix('=')).unwrap_or(text);
         if bare.is_empty() && !text.is_empty() {

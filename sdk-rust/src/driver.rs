@@ -114,7 +114,7 @@ impl Driver {
         })
     }
 
-    /// Runs until the client is closed and every operation that it accepted has ended.
+    /// Runs until the client is closed and every accepted operation has completed.
     pub(crate) async fn run(self: Rc<Self>) {
         if self.thread == 0 {
             spawn_local(Rc::clone(&self).connect_on_demand());
@@ -153,7 +153,7 @@ impl Driver {
         .await;
     }
 
-    /// Fails all operations that are left, because the thread ends.
+    /// Fails all remaining operations, because the thread is exiting.
     pub(crate) fn stop(self: &Rc<Self>, error: &Error) {
         let left = self.shared.queues[self.thread].close();
         self.engine().fail_all(error);
@@ -170,7 +170,7 @@ impl Driver {
         self.dispatcher.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the contents of the queue and everything that is due into the engine, and performs its effects.
+    /// Feeds the queue's contents and all due timers to the engine, and performs its effects.
     fn pass(self: &Rc<Self>) {
         self.gather();
         let mut contents = self.contents.take();
@@ -274,7 +274,7 @@ impl Driver {
         self.shared.subscribers.notify_health(name, node, up);
     }
 
-    /// Replaces all connections when the token has changed, before the nodes stop to accept the one before.
+    /// Replaces all connections when the token changes, before the nodes stop accepting the old one.
     async fn follow_token(self: Rc<Self>) {
         let credentials = &self.shared.config.credentials;
         let mut shown = credentials.token().unwrap_or_default();
@@ -315,8 +315,8 @@ impl Driver {
             let target = engine.link(link);
             (target.addresses.clone(), target.node, engine.layout().cluster)
         };
-        // Also the address at which the node answered the client before: the layout does not have it behind a port map,
-        // or until a move is committed.
+        // Also try the address at which the node last responded. The layout lacks it if ports are mapped, or until an
+        // address change is committed.
         addresses.extend(self.shared.observed_address(node).filter(|address| !addresses.contains(address)));
         let config = &self.shared.config;
         let expected = Some(Expected { cluster, node });
@@ -357,7 +357,7 @@ impl Driver {
         }
     }
 
-    /// Passes the answers that this thread reads to the engine, until the connection ends.
+    /// Passes the replies that this thread reads to the engine, until the connection closes.
     async fn receive(self: &Rc<Self>, link: LinkId, handle: &ConnectionHandle, mut answers: DirectAnswers) {
         // After `Disconnect` the link has another connection, or none.
         let is_current = || self.connections.borrow().get(&link).is_some_and(|current| current.handle() == *handle);
@@ -415,7 +415,7 @@ fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(E
     (has_found || stored > 0).then_some(stored)
 }
 
-/// Delivers a result. A completer is the application's code; if it panics, the other operations still end.
+/// Delivers a result. A completer is application code. If it panics, the other operations still complete.
 fn complete(completer: &dyn Completer, token: u64, result: Result<Reply, Error>) {
     let result = if completer.is_session() { result } else { for_application(result) };
     if catch_unwind(AssertUnwindSafe(|| completer.complete(token, result))).is_err() {
@@ -423,7 +423,7 @@ fn complete(completer: &dyn Completer, token: u64, result: Result<Reply, Error>)
     }
 }
 
-/// Called after a run of results of one completer.
+/// Called after consecutive results for one completer.
 fn flush(completer: Option<Arc<dyn Completer>>) {
     let Some(completer) = completer else { return };
     if catch_unwind(AssertUnwindSafe(|| completer.flush())).is_err() {

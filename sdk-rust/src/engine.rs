@@ -101,12 +101,13 @@ pub(crate) struct Settings {
     pub(crate) zone: Option<String>,
     /// Whether operations go to random nodes instead of owners of their keys.
     pub(crate) random_node: bool,
-    /// The time since 1970 when the engine is made. `None` for writes without stamps and limits, like an older client.
+    /// The time since the Unix epoch when the engine is created. With `None`, writes have no stamps or limits, like
+    /// those of an older client.
     pub(crate) wall: Option<Duration>,
 }
 
 impl Settings {
-    /// The rule by which nodes are chosen.
+    /// Returns the routing policy.
     fn choice(&self) -> fn(&Layout, &[Health], Route<'_>, &mut Random) -> Option<NodeIndex> {
         if self.random_node { routing::random_node } else { routing::coordinator }
     }
@@ -124,13 +125,13 @@ pub(crate) enum Effect {
     Ping(LinkId),
     /// Deliver a result.
     Complete { completer: Arc<dyn Completer>, token: u64, result: Result<Reply, Error> },
-    /// A node has a layout of this epoch or a newer one.
+    /// A node has reported a layout of this epoch or newer.
     Refresh { link: LinkId, epoch: u64 },
-    /// A node can be reached, or can't be any more.
+    /// A node became reachable or unreachable.
     Health { link: LinkId, up: bool },
 }
 
-/// Statistics: counters that only grow.
+/// Statistics, as monotonic counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) succeeded: u64,
@@ -164,7 +165,7 @@ pub(crate) struct Engine {
     by_node: HashMap<(u128, NodeId), LinkId>,
     /// The link of each member of the layout.
     of_member: Vec<LinkId>,
-    /// What routing knows of each member.
+    /// Each member's health, for routing.
     health: Vec<Health>,
     table: Table,
     region: RegionRules,
@@ -184,11 +185,11 @@ pub(crate) struct Engine {
     random: Random,
     hedges: HedgeBudget,
     next_event: Option<Instant>,
-    /// No sweep is made before this.
+    /// The earliest time for the next sweep.
     sweep_after: Instant,
-    /// When an operation last ran out of time, or was shed.
+    /// When an operation last missed its deadline or was shed.
     missed_deadline: Option<Instant>,
-    /// Apart from `next_event`, because it comes too often to sweep all operations.
+    /// Separate from `next_event`, because it is due too often to sweep all operations each time.
     next_silence_check: Option<Instant>,
     /// When the latencies of nodes without traffic were last halved.
     latency_halved: Instant,
@@ -199,7 +200,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// An engine that follows `layout`.
+    /// Creates an engine that routes by `layout`.
     pub(crate) fn new(settings: Settings, layout: Arc<Layout>, random: Random, now: Instant) -> Self {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
@@ -270,7 +271,7 @@ impl Engine {
         self.start_waiting(now);
     }
 
-    /// Sends the operations that wait on links, where that is possible. To be called after every other input.
+    /// Sends the operations queued on links, where possible. Call it after every other input.
     pub(crate) fn pump(&mut self, now: Instant) {
         self.shed(now);
         for link in std::mem::take(&mut self.dirty) {
@@ -294,7 +295,7 @@ impl Engine {
     pub(crate) fn record_send_in_spans(&self, call: u64, link: LinkId) -> Option<TraceContext> {
         let mut contexts = Vec::new();
         for trace in self.submissions(call).filter_map(|submission| submission.trace.as_ref()) {
-            // The operations of a batch follow each other.
+            // The operations of a batch are consecutive.
             if contexts.last() != Some(&trace.context()) {
                 trace.sent(&self.links[link.0].name);
                 contexts.push(trace.context());
@@ -332,7 +333,7 @@ impl Engine {
         self.next_event.into_iter().chain(self.next_silence_check).min()
     }
 
-    /// How many operations have ended since the last call.
+    /// Returns the number of operations completed since the last call.
     pub(crate) fn take_released(&mut self) -> usize {
         std::mem::take(&mut self.released)
     }
@@ -342,7 +343,7 @@ impl Engine {
         self.table.is_empty()
     }
 
-    /// The layout that is followed.
+    /// The current layout.
     pub(crate) fn layout(&self) -> &Arc<Layout> {
         &self.layout
     }
@@ -372,7 +373,7 @@ impl Engine {
         self.by_node.get(&(self.layout.cluster, node)).copied()
     }
 
-    /// A connection is needed. Returns whether the caller must have one opened.
+    /// Records that a connection is needed. Returns whether the caller must open one.
     pub(crate) fn want_connection(&mut self, now: Instant, link: LinkId) -> bool {
         let target = &mut self.links[link.0];
         target.used_at = now;
@@ -388,12 +389,12 @@ impl Engine {
         self.in_subset(route).or_else(|| self.settings.choice()(&self.layout, &self.health, route, &mut self.random))
     }
 
-    /// What is left of the retry budget.
+    /// The remaining retry budget.
     pub(crate) fn budget_tokens(&self) -> u32 {
         self.budget.tokens()
     }
 
-    /// Operations in flight and operations that wait.
+    /// The numbers of in-flight and of queued operations.
     pub(crate) fn load(&self) -> (usize, usize) {
         let waiting = self.backlog.waiting(Kind::Read) + self.backlog.waiting(Kind::Write);
         (self.backlog.in_flight(), waiting + self.queues.queued)
@@ -407,7 +408,7 @@ impl Engine {
         self.route(now, ticket);
     }
 
-    /// Chooses a node for an operation that is on no link, and puts it on that node's link.
+    /// Chooses a node for an operation that is not on any link, and queues it on that node's link.
     fn route(&mut self, now: Instant, ticket: OperationTicket) {
         let Some(entry) = self.table.get(ticket) else { return };
         // Before the first attempt the caller has just submitted it; sending checks again.
@@ -415,7 +416,8 @@ impl Engine {
             return self.forget(now, ticket);
         }
         if let Some(error) = self.region_refusal(entry) {
-            // The next sweep starts the waiting operations: starting them here would recurse for each that is refused.
+            // Leave the waiting operations to the next sweep. Starting them here would recurse for each one that is
+            // rejected.
             self.note(now);
             return self.deliver(ticket, Err(error));
         }
@@ -435,7 +437,7 @@ impl Engine {
         if entry.kind == Kind::Read {
             self.locality.last_read = chosen;
         }
-        // After an overload error only a usable node is tried, so that one that asked for a pause gets it.
+        // After an overload error only a usable node is tried, so that a node's request to back off is honored.
         let paced = entry.last_error.as_ref().is_some_and(AttemptError::is_overload);
         match chosen {
             Some(node) if !paced || self.health[usize::from(node.0)].usable => {
@@ -455,7 +457,7 @@ impl Engine {
             .find(|node| self.health.get(usize::from(node.0)).is_some_and(|health| health.usable))
     }
 
-    /// Puts an operation on a link.
+    /// Queues an operation on a link.
     fn gather(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) {
         let link = self.detour(ticket, link).unwrap_or(link);
         let Some(link) = self.follow_pipeline(now, ticket, link) else { return };
@@ -488,7 +490,8 @@ impl Engine {
     }
 
     fn pump_queue(&mut self, now: Instant, link: LinkId, traffic: Traffic) {
-        // Paced writes with different timeouts need several calls. Each of those would otherwise gather anew.
+        // Throttled writes with different timeouts need several calls, each of which would otherwise wait for a fuller
+        // batch again.
         let has_waited = !self.links[link.0].paced_for(traffic).is_zero() && self.may_send(link, traffic, now, false);
         while self.may_send(link, traffic, now, has_waited) {
             self.send(link, traffic, now);
@@ -497,7 +500,7 @@ impl Engine {
         if self.links[link.0].is_up() && !queue.gathered.is_empty() {
             let at = queue.last_sent + traffic.gather_max();
             self.mark_dirty(link);
-            // After that, only the end of a call can make the queue send.
+            // After that time, only a completed call can make the queue send.
             if at > now {
                 self.note(at);
             }
@@ -510,7 +513,7 @@ impl Engine {
         let Some(next) = queue.gathered.front().map(|ticket| self.table.get(*ticket)) else { return false };
         let has_room = next.is_none_or(|entry| has_room(queue.large_bytes, large_bytes(entry, link.answer_bytes)));
         let waited_enough = || has_waited || now >= queue.last_sent + traffic.gather_max();
-        // A traced operation may be alone in its call, so nothing is won by waiting for others.
+        // A traced operation may be alone in its call, so nothing is gained by waiting for others.
         let is_traced = next.is_some_and(|entry| entry.submission.trace.is_some());
         let worth_a_call =
             is_traced || queue.gathered.len() >= BATCH_WANTED || queue.gathered_bytes >= BATCH_BYTES_WANTED;
@@ -598,7 +601,7 @@ impl Engine {
         }
         for ticket in unwanted {
             self.forget(now, ticket);
-            // Its successor may now wait on a link that has had its turn to send.
+            // Its successor may now be queued on a link that has already had its turn to send.
             self.note(now);
         }
         let queue = &mut self.links[link.0].queues[traffic];
@@ -628,7 +631,7 @@ impl Engine {
         self.effects.push(Effect::Send { call, link, budget });
     }
 
-    /// Remembers that something is due at `at`.
+    /// Schedules a sweep for `at`.
     fn note(&mut self, at: Instant) {
         let at = at.max(self.sweep_after);
         self.next_event = Some(self.next_event.map_or(at, |earlier| earlier.min(at)));
@@ -646,7 +649,7 @@ impl Engine {
     }
 }
 
-/// The consistency level of a bucket, for operations that name none.
+/// The consistency level of a bucket, for operations that specify none.
 fn level_of(layout: &Layout, bucket: &[u8]) -> Level {
     std::str::from_utf8(bucket).map(|name| layout.bucket(name).level).unwrap_or_default()
 }

@@ -165,21 +165,21 @@ impl Error {
         Self::Connection(Details::new("connection_lost", true, message))
     }
 
-    /// A watch would leave changes out.
+    /// The error for a watch that would miss changes.
     pub(crate) fn compacted() -> Self {
         let message = "changes may be missing: the nodes no longer retain this watch's unread changes, or too many \
                        nodes have crashed or left. Start a new watch and read the keys again, or enable resync";
         Self::Unavailable(Details::new("compacted", false, message))
     }
 
-    /// A watch waits for nodes that do not answer, and can't remember more.
+    /// The error for a watch that is waiting for unresponsive nodes and can't buffer more changes.
     pub(crate) fn watch_stuck() -> Self {
         let message = "too few owners of some keys are responding, and the watch cannot buffer any more of their \
                        changes; resume from its token when more nodes are reachable";
         Self::Unavailable(Details::new("unavailable", true, message))
     }
 
-    /// The nodes that answer have not got what a session has seen.
+    /// The error when the responding nodes lack versions that a session has seen.
     pub(crate) fn session_behind(cause: &str) -> Self {
         let message = format!(
             "the reachable nodes have not caught up with this session's writes and reads{cause}; retry, or read \
@@ -196,7 +196,7 @@ impl Error {
         Self::InvalidRequest(Details::new("unsupported", false, message))
     }
 
-    /// A node runs a release without groups.
+    /// The error when a node runs a release that does not support groups.
     pub(crate) fn no_groups() -> Self {
         Self::unsupported(
             "a node is too old to support groups; nothing was done. Upgrade every node, then run `quorate upgrade finalize`",
@@ -262,12 +262,12 @@ impl Error {
         kind(details)
     }
 
-    /// The pause that the node asked for before another attempt; zero if it did not.
+    /// The backoff that the node requested before another attempt, or zero if it requested none.
     pub(crate) fn retry_after(&self) -> Duration {
         self.fields().retry_after
     }
 
-    /// Adds how the operation went.
+    /// Adds the operation's details: whether it may have been applied, its last node, attempts and elapsed time.
     pub(crate) fn with_story(
         mut self,
         maybe_applied: bool,
@@ -286,13 +286,13 @@ impl Error {
         self
     }
 
-    /// Begins the message with what the error is about.
+    /// Prefixes the message with `context`.
     pub(crate) fn in_context(mut self, context: &str) -> Self {
         self.details_mut().0.message.insert_str(0, &format!("{context}: "));
         self
     }
 
-    /// Adds the nodes that were asked without success.
+    /// Adds the nodes that were tried without success.
     pub(crate) fn with_asked(mut self, nodes: Vec<String>) -> Self {
         self.details_mut().0.asked = nodes;
         self

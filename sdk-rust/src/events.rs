@@ -69,8 +69,8 @@ impl Subscribers {
         subscribers.iter().for_each(|subscriber| subscriber.notify(event));
     }
 
-    /// An I/O thread found that a node can or can't be reached. Subscribers get one event, however many threads report
-    /// it.
+    /// Reports that an I/O thread found a node reachable or unreachable. Subscribers get one event, however many
+    /// threads report it.
     pub(crate) fn notify_health(&self, name: String, node: NodeId, up: bool) {
         if self.lock().up.insert(node, up) != Some(up) {
             self.notify(&if up { Event::NodeUp { name, node } } else { Event::NodeDown { name, node } });

@@ -99,7 +99,7 @@ impl Bucket {
         let condition = token::undelete(Undelete::Current, found.siblings()[0].clock);
         let put = Action::put(found.value()?.clone(), Basis::Context(condition), request::ttl_ms(ttl));
         match self.write_ttl(key, put, until).await {
-            // Before cluster version 4, nodes take the condition for a foreign context.
+            // Before cluster version 4, nodes mistake the condition for a foreign context.
             Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => Err(Error::invalid(
                 "setting or shortening the TTL of a plain value needs cluster version 4; nothing was written. Finalize \
                  the upgrade, or put the value with a TTL",

@@ -108,7 +108,7 @@ impl Found {
         (expires > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(hlc::wall_ms_of(expires)))
     }
 
-    /// Takes over the expiry of its values from a later read.
+    /// Copies the expiry times of its values from a later read.
     pub(crate) fn extend_like(&mut self, later: &[Sibling]) {
         for sibling in &mut self.siblings {
             let same = later.iter().find(|other| other.hash == sibling.hash);
@@ -180,15 +180,15 @@ impl Lookup {
     }
 }
 
-/// The clock at which the last of these versions expires; 0 if one never expires, or there is none.
+/// The timestamp at which the last of these versions expires. It is 0 if one never expires, or if there are none.
 pub(crate) fn last_expiry<'a>(siblings: impl IntoIterator<Item = &'a Sibling>) -> u64 {
     let later = |one: u64, other: u64| if one == 0 || other == 0 { 0 } else { one.max(other) };
     siblings.into_iter().map(|sibling| sibling.expires).reduce(later).unwrap_or(0)
 }
 
-/// One version for each distinct value, the last written at the end, in whatever order the replicas answered:
-/// concurrent writes of the same bytes are no conflict. The last version stands for all of them, and lives as long as
-/// the one that expires last.
+/// Deduplicates versions by value, because concurrent writes of the same bytes are not a conflict. The result has the
+/// newest version last, in whatever order the replicas responded. The newest of several duplicates represents them all,
+/// and gets their latest expiry time.
 fn distinct(mut siblings: Vec<Sibling>) -> Vec<Sibling> {
     for sibling in siblings.iter_mut().filter(|sibling| sibling.expires >= hlc::NEVER_FROM) {
         sibling.expires = 0;

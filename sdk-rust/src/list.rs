@@ -75,7 +75,7 @@ pub struct Page {
     pub next: Option<String>,
 }
 
-/// What one round of lists has found. It lacks the items that turned out to be deleted.
+/// The result of one round of listings, without the items that turned out to be deleted.
 pub(crate) struct Part {
     pub(crate) items: Vec<Scanned>,
     /// The last sort key that was listed; `None` at the end of the range.
@@ -197,7 +197,7 @@ impl List {
         }
     }
 
-    /// Asks the owners once, and moves the query past their lists.
+    /// Queries the owners once, and advances the query past their listings.
     pub(crate) async fn part(&self, query: &mut Query, deadline: Instant) -> Result<Part, Error> {
         let only = Some(query.bucket.clone());
         let shared = &self.bucket.handle().shared;

@@ -75,7 +75,8 @@ impl Bucket {
         LockRequest { bucket: self.clone(), entry, wait: Duration::ZERO, auto_renew: false }
     }
 
-    /// Takes a lock within `wait`, or renews it if the entry has its context, for a caller that keeps the context itself.
+    /// Acquires a lock within `wait`, or renews it if the entry has its context. For callers that keep the context
+    /// themselves.
     pub(crate) async fn hold(&self, entry: PutEntry, wait: Duration) -> Result<Stored, Error> {
         if entry.context.is_some() {
             acquire::ttl_of(&entry)?;
@@ -85,8 +86,8 @@ impl Bucket {
         request.acquire().await.map(|(_, stored)| stored)
     }
 
-    /// Closes the client once the tasks of its locks have finished their writes, which they do within one timeout.
-    /// Closing at once would leave a lock held whose request was cancelled just before.
+    /// Closes the client once its lock tasks have finished their writes, which takes at most one timeout. Closing
+    /// immediately would leak a lock whose request had just been cancelled.
     pub(crate) fn close_client(&self) {
         let handle = self.handle();
         let (shared, closing) = (Arc::clone(&handle.shared), handle.closing.clone());
@@ -137,7 +138,7 @@ impl LockRequest {
             state: published,
             closing: bucket.handle().closing.subscribe(),
         };
-        // If the thread has ended, the task is dropped, and every call on the handle fails with `ClientClosed`.
+        // If the thread has exited, the task is dropped, and every call on the handle fails with `ClientClosed`.
         bucket.handle().shared.queues[0].push_job(Box::new(move |_| drop(spawn_local(task.run(wait)))));
         LockHandle { bucket, commands, state }
     }
@@ -218,7 +219,7 @@ impl LockHandle {
         self.state.borrow().phase == Phase::Released
     }
 
-    /// The write that took the lock.
+    /// Returns the result of the write that acquired the lock.
     pub(crate) async fn acquired(&self) -> Result<Stored, Error> {
         let mut state = self.state.clone();
         let acquired =
@@ -247,7 +248,8 @@ impl LockHandle {
     /// Queues the release at once; the future only waits for it.
     pub(crate) fn release(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (reply, handle) = (self.send(Command::Release), self.clone());
-        // One timeout for a renewal ahead of it, which may be retried for much longer, and one for the release itself.
+        // Allow one timeout for a renewal queued ahead of the release, although that may be retried for much longer,
+        // and one for the release itself.
         let limit = self.bucket.defaults().timeout.saturating_mul(2).min(deadline::TIMEOUT_MAX);
         async move {
             match handle.bucket.handle().shared.on_thread(0, move |_| timeout(limit, reply)).await {

@@ -57,7 +57,7 @@ pub enum MachineEffect {
         /// The time that the node may take.
         budget: Duration,
     },
-    /// The operation that was submitted with `token` has ended.
+    /// The operation that was submitted with `token` has completed.
     Complete {
         /// The token of the operation.
         token: u64,
@@ -69,7 +69,7 @@ pub enum MachineEffect {
     Refresh(NodeId),
 }
 
-/// The machine of one client. Times are counted from an instant of the driver's choice.
+/// The state machine of one client. Times are relative to an instant that the driver chooses.
 pub struct Machine {
     engine: Engine,
     start: Instant,
@@ -90,7 +90,7 @@ impl Machine {
             random_node: false,
             wall,
         };
-        // Only differences between instants matter, so the system's clock makes no run differ from another.
+        // Only differences between instants matter, so the system clock does not affect determinism.
         let start = Instant::now();
         Self { engine: Engine::new(settings, layout, Random::new(seed), start), start, submitted: 0 }
     }
@@ -119,7 +119,7 @@ impl Machine {
         self.engine.submit(self.start + now, submission);
     }
 
-    /// Follows another layout, if it is newer than the one that is followed. Returns whether it was.
+    /// Switches to another layout if it is newer than the current one. Returns whether it was.
     pub fn set_layout(&mut self, now: Duration, layout: Arc<Layout>) -> bool {
         let here = self.engine.layout();
         let is_newer = (layout.generation, layout.epoch) > (here.generation, here.epoch);
@@ -129,12 +129,13 @@ impl Machine {
         is_newer
     }
 
-    /// Follows a layout of any linked region. With `refuses_quorum`, operations at `quorum` or above may not follow.
+    /// Switches to a layout of any linked region. With `refuses_quorum`, operations at `quorum` or above must not be
+    /// sent there.
     pub fn set_region(&mut self, now: Duration, layout: Arc<Layout>, refuses_quorum: bool) {
         self.engine.set_region(layout, RegionRules { refuses_quorum, is_linked: true }, self.start + now);
     }
 
-    /// The layout that is followed.
+    /// The current layout.
     pub fn layout(&self) -> &Arc<Layout> {
         self.engine.layout()
     }
@@ -183,7 +184,7 @@ impl Machine {
         self.engine.next_event().map(|at| at.saturating_duration_since(self.start))
     }
 
-    /// How many attempts beyond the first were made.
+    /// The number of retries.
     pub fn retries(&self) -> u64 {
         self.engine.counts.retries
     }
@@ -217,7 +218,7 @@ impl Machine {
         self.engine.link(link).node
     }
 
-    /// Also finds a node that has left the ring: its connection may still bring replies.
+    /// Also finds a node that has left the ring, because replies may still arrive on its connection.
     fn with_link(&mut self, node: NodeId, change: impl FnOnce(&mut Engine, LinkId, Instant)) {
         if let Some(link) = self.engine.link_of(node) {
             change(&mut self.engine, link, self.start);

@@ -174,8 +174,9 @@ impl Node {
         admin_call!(self, reap_request => convert::decode_reaped, |wire| convert::encode_reap(wire, &reap))
     }
 
-    /// Returns the records of many keys of a bucket, at most 4,096, or removes those that have these checksums: like
-    /// [`Node::inspect`] and [`Node::reap`], but without the reasons against a removal.
+    /// The batch form of [`Node::inspect`] and [`Node::reap`], for up to 4,096 keys of a bucket. Returns each record's
+    /// checksum and whether it may be removed or, with `is_removal`, removes those that have the given checksums. It
+    /// does not report what prevents a removal.
     pub async fn reap_many(
         &self,
         bucket: &str,
@@ -380,7 +381,7 @@ impl Node {
     }
 }
 
-/// The error of a call without a reply. A node of the first release answers a method that it lacks with an exception.
+/// The error for a call without a reply. A node of the first release responds to an unknown method with an exception.
 fn unanswered(error: capnp::Error) -> Error {
     if error.kind != capnp::ErrorKind::Unimplemented {
         return connection_lost(error);
@@ -390,7 +391,7 @@ fn unanswered(error: capnp::Error) -> Error {
 }
 
 impl Held {
-    /// The object in a record, if the record passes its checksum and is of this key.
+    /// Decodes the object in a record, if the record passes its checksum and belongs to this key.
     fn of(address: &Address, held: convert::InspectedRecord) -> Self {
         match held {
             convert::InspectedRecord::Absent => Self::Absent,

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::Error;
 
-/// The open calls of a client, by their numbers.
+/// The pending calls of a client, by number.
 #[derive(Default)]
 pub(crate) struct OpenCalls(Mutex<HashMap<u64, Arc<OpenCall>>>);
 
@@ -26,7 +26,7 @@ pub(crate) struct OpenCall {
 }
 
 impl OpenCalls {
-    /// Begins a call, unless `calls_max` others are open.
+    /// Registers a call, unless `calls_max` others are pending.
     pub(crate) fn begin(&self, call: u64, calls_max: usize) -> Result<Arc<OpenCall>, Error> {
         let mut calls = self.lock();
         if calls.len() >= calls_max {
@@ -38,7 +38,8 @@ impl OpenCalls {
         Ok(open)
     }
 
-    /// Ends a call. Returns false if it has already ended or was canceled, in which case its result is not wanted.
+    /// Completes a call. Returns false if it has already completed or was canceled, in which case its result is not
+    /// wanted.
     pub(crate) fn end(&self, call: u64) -> bool {
         self.lock().remove(&call).is_some()
     }

@@ -22,7 +22,7 @@ pub use pages::RankingPage;
 /// That keeps the member well below the sibling limit.
 const VERSIONS_MAX: usize = 16;
 
-/// Members with integer scores, the highest first. Ties are in byte order of the members.
+/// Members with integer scores, in descending order of score. Ties are broken by the members' byte order.
 ///
 /// A ranking is the [`Group`] of the same name, with an item for each member. Change its scores with only one of
 /// [`add`](Self::add), [`set`](Self::set) and [`set_best`](Self::set_best). It stays
@@ -66,14 +66,14 @@ impl Ranking {
         self.0.counter(member).add(by)
     }
 
-    /// Sets a member's score. Of concurrent calls, the last one wins.
+    /// Sets a member's score. If calls are concurrent, the last writer wins.
     pub fn set(&self, member: &str, score: i64) -> Update {
         let put = self.entry(member, score).and_then(|entry| self.0.put_operation(entry));
         Update(self.0.checked_request(member, put.map(|put| put.action)))
     }
 
-    /// Sets a member's score unless it has a higher one, and returns its best score. Of concurrent calls, the highest
-    /// score wins.
+    /// Sets a member's score unless it has a higher one, and returns its best score. If calls are concurrent, the
+    /// highest score wins.
     pub async fn set_best(&self, member: &str, score: i64) -> Result<i64, Error> {
         self.start_set_best(member, score).await
     }
@@ -100,7 +100,7 @@ impl Ranking {
         check_rule(&self.0).map(|()| PutEntry::new(member, PlainScore::Latest(score).encode()))
     }
 
-    /// Takes its place among the client's calls on the member at once.
+    /// Starts the call immediately, which fixes its position among the client's calls on the member.
     pub(crate) fn start_set_best(&self, member: &str, score: i64) -> Started<i64> {
         let (member, until) = (member.into_bytes(), self.deadline());
         self.0.read_then(member.clone(), false, until, move |group, mut seen| async move {
@@ -133,7 +133,7 @@ async fn raise(group: &Bucket, member: &Bytes, seen: &Lookup, score: i64, until:
     group.execute(put, until).await.and_then(Stored::from_reply).map(|_| best)
 }
 
-/// Whether what a read has found is as safe as a write would make it: a majority of the owners agreed on it.
+/// Whether a read's result is as durable as a write would make it, because a majority of the owners agreed on it.
 fn is_durable(group: &Bucket, read: &Receipt) -> bool {
     let needs_regions =
         [group.defaults().consistency, group.handle().shared.config.level].iter().any(|it| it.is_each_quorum());

@@ -74,12 +74,12 @@ impl ReadCache {
     }
 }
 
-/// Whether a read asks for nothing better than what was read before.
+/// Whether a read's consistency is no stronger than that of a cached reply.
 fn may_be_stale(Consistency { level, r, n, .. }: &Consistency) -> bool {
     *level != Some(Level::All) && (*r, *n) == (ReadQuorum::OfLevel, 0)
 }
 
-/// Results arrive on an I/O thread, whoever they are from.
+/// Delivers a cached reply on an I/O thread, like every other result.
 fn answer(
     shared: &Shared,
     key: StoreKey,

@@ -71,7 +71,7 @@ impl RecentReads {
         self.note(key, Instant::now(), None);
     }
 
-    /// The client has deleted keys that it can't name.
+    /// Invalidates the whole cache, after the client has deleted keys without knowing their names.
     pub(crate) fn forget_all(&self) {
         let mut reads = self.lock();
         let keys: Vec<StoreKey> = reads.iter().map(|(key, _)| *key).collect();
@@ -104,7 +104,7 @@ impl Weighter<StoreKey, Read> for ByBytes {
     }
 }
 
-/// The reply to a read with bytes of its own: the others share memory with everything that came with them.
+/// Deep-copies the reply to a read. The original shares its buffer with all replies that arrived with it.
 fn copied(Reply { outcome, receipt }: &Reply) -> Option<Reply> {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     let outcome = match outcome {

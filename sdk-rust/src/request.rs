@@ -82,9 +82,9 @@ enum Stage {
 pub(crate) struct Defaults {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Duration,
-    /// The time to live of values that are put; `None` for no expiry.
+    /// The TTL of puts; `None` for no expiry.
     pub(crate) ttl: Option<Duration>,
-    /// The clock at which writes without a time to live expire.
+    /// The timestamp at which writes without a TTL expire.
     pub(crate) expires_at: Option<u64>,
     /// The application's trace that the requests belong to.
     pub(crate) trace: Option<TraceContext>,
@@ -160,7 +160,7 @@ impl Request {
         self
     }
 
-    /// What a further request for the same key needs; `None` once this one was polled.
+    /// Returns what is needed to build another request for the same key; `None` once this one has been polled.
     pub(crate) fn source(&self) -> Option<(Arc<Handle>, Defaults, Address)> {
         let (Stage::New(operation), Until::After(timeout)) = (&self.stage, self.until) else { return None };
         let defaults =
@@ -448,12 +448,12 @@ pub(crate) fn set_context(action: &mut Action, context: Context) -> Result<(), E
     Ok(())
 }
 
-/// Sets the time to live of the value of a put.
+/// Sets the TTL of a put.
 pub(crate) fn expire(action: &mut Action, ttl: Duration) {
     expire_at(action, ttl_ms(ttl));
 }
 
-/// Sets the clock at which the value of a put expires, as a read returned it; 0 for never.
+/// Sets the expiry timestamp of a put, in the form that a read returns; 0 for never.
 pub(crate) fn expire_at(action: &mut Action, clock: u64) {
     match action {
         Action::Get { .. } | Action::Delete { .. } => {}
@@ -465,13 +465,14 @@ pub(crate) fn expire_at(action: &mut Action, clock: u64) {
     }
 }
 
-/// A time as the expiry of a put. Earlier times than a clock can express are in the past all the same.
+/// Converts a time into the expiry timestamp of a put. A time too early to represent is clamped, and is still in the
+/// past.
 pub(crate) fn clock_at(time: SystemTime) -> u64 {
     let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     hlc::clock_of(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)).max(TTL_IS_CLOCK_FROM)
 }
 
-/// A time to live in the form that operations have.
+/// Converts a TTL into the form that operations use.
 pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, TTL_IS_CLOCK_FROM - 1)
 }

@@ -128,8 +128,8 @@ pub(crate) fn next(kind: Kind, error: &AttemptError, repeats: u32) -> NextStep {
     match failure.code {
         ErrorCode::TooLarge if failure.retryable && kind == Kind::Read => NextStep::Alone,
         _ if !failure.retryable => NextStep::GiveUp,
-        // The node has done nothing and will do nothing, like one that can't be reached. A rolling restart of all nodes
-        // must not cost an operation its retries.
+        // The node has not executed the operation and never will, like an unreachable one. A rolling restart must not
+        // use up an operation's retries.
         ErrorCode::ShuttingDown if !failure.maybe_applied => NextStep::Other { cost: 0 },
         ErrorCode::Overloaded | ErrorCode::ShuttingDown => NextStep::Other { cost: BUDGET_COST_REFUSED },
         ErrorCode::Unavailable | ErrorCode::StaleView | ErrorCode::StorageFull | ErrorCode::Corrupt => {
@@ -150,7 +150,7 @@ pub(crate) fn next(kind: Kind, error: &AttemptError, repeats: u32) -> NextStep {
     }
 }
 
-/// The pause before a retry at the same node, or at any node when all have been asked: with full jitter, so that
+/// The backoff before a retry at the same node, or at any node once all have been tried. It uses full jitter, so that
 /// clients that failed together do not retry together.
 pub(crate) fn pause(error: &AttemptError, attempt: u32, random: &mut Random) -> Duration {
     let (base, at_least_ms) = match error {
@@ -165,8 +165,8 @@ pub(crate) fn pause(error: &AttemptError, attempt: u32, random: &mut Random) -> 
     Duration::from_millis(at_least_ms.into()).min(PAUSE_MAX) + jitter
 }
 
-/// The retry budget: retries cost tokens and successes bring them back, so that retries stay a small part of the
-/// traffic when most of it fails.
+/// The retry budget, a token bucket. Retries cost tokens and successes refund them, so that retries remain a small
+/// share of the traffic when most of it fails.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     tokens: u32,
@@ -183,7 +183,7 @@ impl Budget {
         Self { tokens: capacity, capacity, filled: now }
     }
 
-    /// Pays for a retry, if there are enough tokens.
+    /// Charges a retry to the budget, if there are enough tokens.
     pub(crate) fn spend(&mut self, cost: u32) -> bool {
         let enough = self.tokens >= cost;
         if enough {

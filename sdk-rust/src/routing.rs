@@ -47,7 +47,7 @@ pub(crate) enum Kind {
 pub(crate) struct Route<'a> {
     pub(crate) id: &'a Id,
     pub(crate) kind: Kind,
-    /// Restricts routing to the first this many owners; 0 for all.
+    /// Restricts routing to this many of the first owners; 0 for all.
     pub(crate) owners_used: u8,
     /// Whether fallbacks may coordinate in the owners' place.
     pub(crate) fallbacks: bool,
@@ -86,8 +86,8 @@ pub(crate) fn coordinator(
         .or_else(|| any_of(layout, random, |node| is_there(layout, node) && untried(node)))
 }
 
-/// A random node, whatever the key: what a load balancer chooses that does not know the ring. The same arguments as for
-/// [`coordinator`], which decides where no active member can be used.
+/// Chooses a random node regardless of the key, like a load balancer that is not ring-aware. Takes the same arguments
+/// as [`coordinator`], and falls back to it if no active member is usable.
 pub(crate) fn random_node(
     layout: &Layout,
     health: &[Health],
@@ -104,7 +104,7 @@ fn stays(layout: &Layout, node: &NodeIndex) -> bool {
     layout.member(*node).is_some_and(|member| member.state == MemberState::Active)
 }
 
-/// Whether a node may still serve.
+/// Whether a node may still serve requests.
 fn is_there(layout: &Layout, node: &NodeIndex) -> bool {
     layout.member(*node).is_some_and(|member| match member.state {
         MemberState::Active | MemberState::Leaving => true,
@@ -137,15 +137,15 @@ fn better_of_two(
             let a = pool.nth(low)?;
             let b = pool.nth(high - low - 1)?;
             let costs = (cost(&health[usize::from(a.0)]), cost(&health[usize::from(b.0)]));
-            // With equal costs the first of the draw wins, which is random; the order of preference would always favour
-            // the same node.
+            // On a tie the node drawn first wins, which is random. Preference list order would always favor the same
+            // node.
             let a_wins = if costs.0 == costs.1 { low == first } else { costs.0 < costs.1 };
             Some(if a_wins { a } else { b })
         }
     }
 }
 
-/// A node that fits, searched from a random index on.
+/// Finds a node that satisfies `fits`, starting from a random index.
 fn any_of(layout: &Layout, random: &mut Random, fits: impl Fn(&NodeIndex) -> bool) -> Option<NodeIndex> {
     let count = layout.members.len();
     let start = random.below(count as u64) as usize;

@@ -75,9 +75,9 @@ type Running = Pin<Box<dyn Stream<Item = Result<Scanned, Error>> + Send>>;
 
 /// A key returned by a scan, or an item of a [`Page`](crate::Page).
 ///
-/// A scan that includes groups returns their items under the names they are stored with, which [`Scanned::name`] takes
-/// apart. [`Client::bucket`](crate::Client::bucket) and the methods for keys accept these names, so a program that
-/// copies or deletes what it has scanned does not have to know about groups.
+/// A scan that includes groups returns their items under their stored names, which [`Scanned::name`] parses.
+/// [`Client::bucket`](crate::Client::bucket) and the methods for keys accept these names, so a program that copies or
+/// deletes what it has scanned does not have to know about groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scanned {
     /// The bucket that contains the key.
@@ -148,7 +148,7 @@ impl Scan {
         self
     }
 
-    /// Returns the keys without reading them, including those whose values have lost to a delete.
+    /// Returns the keys without reading them, including those whose values were superseded by a delete.
     pub(crate) fn with_losers(mut self) -> Self {
         self.with_losers = true;
         self
@@ -160,8 +160,8 @@ impl Scan {
         self
     }
 
-    /// Returns only keys with this prefix. The nodes send no other keys, but they walk the whole bucket. To list a
-    /// few keys among many, put them in a [`Group`](crate::Group).
+    /// Returns only keys with this prefix. The nodes send no other keys, but they still read through the whole bucket.
+    /// To list a few keys among many, put them in a [`Group`](crate::Group).
     pub fn prefix(mut self, prefix: impl IntoBytes) -> Self {
         self.prefix = prefix.into_bytes();
         self
@@ -251,7 +251,7 @@ impl Scan {
         if !self.all_buckets && self.bucket.group_name().is_some() {
             return Err(Error::invalid("a group can't be scanned; nothing was sent. Use `list` to read its items"));
         }
-        // A node would take an empty name for all buckets.
+        // A node would interpret an empty name as all buckets.
         if !self.all_buckets && !is_bucket_name(self.bucket.name_bytes()) {
             return Err(Error::of_names(NameError::Bucket));
         }
@@ -323,9 +323,9 @@ struct Plan {
     segment: Segment,
     /// How many more keys may be returned.
     left: usize,
-    /// Nodes that have failed to answer: they are asked last, so that not every partition waits for them again.
+    /// Nodes that have failed to respond. They are tried last, so that not every partition waits for them again.
     failed: Vec<NodeId>,
-    /// How long the scan may wait for the ring, since it found no owner for its next page.
+    /// The deadline for waiting out a ring change, set when the scan finds no owner for its next page.
     waits_until: Option<Instant>,
 }
 
@@ -391,7 +391,7 @@ impl Plan {
         async move { shared.scan(node, epoch, question, budget).await }.boxed()
     }
 
-    /// Waits a moment and takes the newest layout, if that may help. Returns the error if it can't, or has not for too
+    /// Waits briefly and switches to the newest layout. Returns the error if waiting can't help, or has gone on too
     /// long.
     async fn wait_out(&mut self, interrupted: Interrupted) -> Result<(), Error> {
         let shared = &self.reading.bucket.handle().shared;

@@ -75,8 +75,8 @@ impl Bucket {
         self.without_client_level().add(key.into_bytes(), by, bounds, ttl, None).await
     }
 
-    /// A sum that is further from zero than `magnitude_max` is refused. The call takes its place among the
-    /// client's calls on the key at once.
+    /// Rejects a sum whose absolute value exceeds `magnitude_max`. The call's position among the client's calls on the
+    /// key is fixed immediately.
     pub(crate) fn add(
         &self,
         key: Bytes,
@@ -114,7 +114,8 @@ impl Bucket {
                 sum.ok_or_else(|| Error::internal("a node's reply to an increment is not a number").with_doubt(true))
             }
             Ok(_) => Err(Error::internal("a node's reply to an increment has no result").with_doubt(true)),
-            // The cluster is older than version 3, or 4 with bounds. If the value was the reason, this finds the same one.
+            // The cluster is older than version 3, or 4 with bounds. If the stored value caused the error instead, the
+            // fallback fails for the same reason.
             Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() && may_be_too_old => {
                 let sum = self.add_in_client(key, increment, ttl_ms, until).await?;
                 self.handle().shared.saw_no_increments(increment.bounds.is_some());
@@ -185,7 +186,7 @@ impl Bucket {
         self.without_client_level().put_if_equal(PutEntry::new(key, value), expected.into_bytes()).await
     }
 
-    /// Takes its place among the client's calls on the key at once.
+    /// Starts the call immediately, which fixes its position among the client's calls on the key.
     pub(crate) fn put_if_equal(&self, entry: PutEntry, expected: Bytes) -> Started<Stored> {
         let until = deadline::after(self.defaults().timeout);
         self.read_then(entry.key.clone(), false, until, move |bucket, seen| async move {
@@ -204,7 +205,8 @@ impl Bucket {
         })
     }
 
-    /// Reads a key and replaces that version by the put that `decide` makes of it, until no other write comes in between.
+    /// Reads a key and replaces that version with the put that `decide` derives from it. Retries until no concurrent
+    /// write intervenes.
     pub(crate) async fn replace(
         &self,
         key: Bytes,
@@ -244,7 +246,7 @@ impl Bucket {
         self.handle().shared.on_thread(0, follow).await
     }
 
-    /// Fails if the bucket is not strong: in others a key has no single value that could be compared or counted.
+    /// Fails unless the bucket is strong. In other buckets, a key has no single value to compare or increment.
     async fn check_strong(&self, epoch: u64, until: Instant) -> Result<(), Error> {
         if self.is_strong() {
             return Ok(());
@@ -262,7 +264,7 @@ impl Bucket {
     }
 }
 
-/// The inclusive ends of a range; `None` if it has every number.
+/// The inclusive bounds of a range; `None` if it is unbounded.
 pub(crate) fn bounds(range: impl RangeBounds<i64>) -> Result<Option<(i64, i64)>, Error> {
     let end = |bound: Bound<&i64>, inwards: i64, last: i64| match bound {
         Bound::Included(number) => Some(*number),
@@ -276,7 +278,7 @@ pub(crate) fn bounds(range: impl RangeBounds<i64>) -> Result<Option<(i64, i64)>,
     }
 }
 
-/// Callers take a conflict to mean that the bounds have refused the increment, so any other conflict is a timeout.
+/// Callers interpret a conflict as a bounds violation, so any other conflict is reported as a timeout.
 fn undecided(error: Error) -> Error {
     let message = "the increment could not be decided in time; nothing was written. Read the key before retrying";
     if matches!(error, Error::Conflict(_)) { Error::timeout(message).with_doubt(error.maybe_applied()) } else { error }

@@ -117,5 +117,5 @@ impl Submission {
     }
 }
 
-/// The result of a call that has already taken its place in its key's queue.
+/// The future of a call that already has its position in its key's queue.
 pub(crate) type Started<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + Sync>>;

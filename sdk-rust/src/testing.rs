@@ -124,7 +124,7 @@ impl LocalClusterBuilder {
         self
     }
 
-    /// Founds the cluster with a bucket, so that tests need not create it.
+    /// Creates a bucket together with the cluster, so that tests need not create it.
     pub fn bucket(mut self, name: &str, conflict_rule: ConflictRule) -> Self {
         self.buckets.push(format!("--bucket={name}={}", rule_name(conflict_rule)));
         self

@@ -87,12 +87,12 @@ impl Trace {
         Self { part: self.part.or_else(|| tracer.begin(self.application, work)), ..self }
     }
 
-    /// Operations were sent to a node.
+    /// Records that operations were sent to a node.
     pub(crate) fn sent(&self, node: &str) {
         self.part.iter().for_each(|(_, part)| part.sent(node));
     }
 
-    /// An operation has failed.
+    /// Records that an operation has failed.
     pub(crate) fn failed(&self, error: &Error) {
         self.part.iter().for_each(|(_, part)| part.failed(error));
     }

@@ -87,7 +87,7 @@ pub(crate) async fn connect(
         sleep(HEAD_START * place).await;
         let silent = |_| no_answer(address, caller.connect_timeout);
         let opened = timeout(connect_timeout, open(caller, address, budget)).await.map_err(silent)??;
-        // Another node may have this address now, and the node that is wanted another one of these.
+        // This address may now belong to another node, while the expected node is at one of the others.
         check(&opened.0.hello, expected, address).map(|()| opened)
     });
     let (mut attempts, mut problems) = (attempts.collect::<FuturesUnordered<_>>(), Vec::new());
@@ -169,7 +169,7 @@ fn check(hello: &HelloReply, expected: Option<Expected>, address: &str) -> Resul
 }
 
 impl Connection {
-    /// The handle with which the end of the connection can be awaited.
+    /// Returns a handle for waiting until the connection closes.
     pub(crate) fn handle(&self) -> ConnectionHandle {
         self.handle.0.clone()
     }

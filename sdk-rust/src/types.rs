@@ -44,7 +44,7 @@ pub struct Counter(Key);
 #[derive(Clone, Debug)]
 pub struct Set(Key);
 
-/// A map from strings to JSON values and counters. Of concurrent puts of one field, the last one wins.
+/// A map from strings to JSON values and counters. For concurrent puts of one field, the last writer wins.
 #[derive(Clone, Debug)]
 pub struct Map(Key);
 
@@ -115,7 +115,7 @@ impl Set {
         self.0.edit(members.into_iter().map(|member| Edit::Add(member.into())))
     }
 
-    /// Removes members, as far as a read at the same consistency level finds them.
+    /// Removes members, if a read at the same consistency level would see them.
     pub fn remove<M: Into<String>>(&self, members: impl IntoIterator<Item = M>) -> Update {
         self.0.edit(members.into_iter().map(|member| Edit::Remove(member.into())))
     }
@@ -146,7 +146,7 @@ impl Map {
         self.0.edit([Edit::Increment(field.into(), by)])
     }
 
-    /// Removes fields, as far as a read at the same consistency level finds them.
+    /// Removes fields, if a read at the same consistency level would see them.
     pub fn remove<F: Into<String>>(&self, fields: impl IntoIterator<Item = F>) -> Update {
         self.0.edit(fields.into_iter().map(|field| Edit::Remove(field.into())))
     }
@@ -161,7 +161,7 @@ impl Map {
         self.0.read(|value| Ok(if let Value::Map(fields) = Value::of(value)? { fields } else { BTreeMap::new() }))
     }
 
-    /// Reads the `count` highest integer fields, the highest first. Ties are in the order of their names.
+    /// Reads the `count` highest integer fields, in descending order. Ties are broken by name.
     pub fn top(&self, count: usize) -> Read<Vec<(String, i64)>> {
         self.0.read(move |value| top(value, count))
     }

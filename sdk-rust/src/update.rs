@@ -158,7 +158,8 @@ impl Update {
         let (position, others) = (state.position.take(), std::mem::take(&mut state.others));
         let is_writing = state.merged.is_some();
         drop(state);
-        // Its write is in flight, and may include theirs. If they were merged again, a counter would count twice.
+        // This update's write is in flight, and may include the other updates' changes. If those were merged again, an
+        // increment would be applied twice.
         if is_writing && self.bucket.is_strong() {
             let message = "this update was combined with another update from this client, which was canceled; read the key again before retrying";
             let error = Error::timeout(message).with_story(true, None, 0, self.begun.elapsed());
@@ -166,7 +167,7 @@ impl Update {
             others.into_iter().for_each(|other| drop(other.send(Err(error.clone()))));
             return;
         }
-        // Updates whose values it has not written merge again.
+        // Updates whose changes this one has not written merge again.
         drop((position, others));
     }
 
@@ -184,8 +185,8 @@ impl Update {
         self.defaults.trace
     }
 
-    /// Whether it may read at once. If not, other updates of the key come first, and [`Update::read_in_turn`] waits for
-    /// them.
+    /// Whether this update may read immediately. If not, other updates of the key are ahead of it, and
+    /// [`Update::read_in_turn`] waits for them.
     pub(crate) fn has_turn(&self) -> bool {
         let mut state = self.lock();
         if state.position.is_none() {
@@ -212,7 +213,8 @@ impl Update {
         if let Some((position, turn)) = position.zip(turn) {
             let waited = timeout_at(self.deadline.into(), position.wait(turn)).await;
             if self.lock().position.is_none() {
-                // It was ended while it waited: its read is not wanted, and other updates wait for their turn.
+                // The update was ended while it was queued. Its read is no longer needed, and other updates are
+                // waiting.
                 return Err(self.never_began());
             }
             if let Some(handed) = waited.map_err(|_| self.never_began())? {
@@ -245,8 +247,8 @@ impl Update {
         Ok(siblings.iter().map(|sibling| sibling.value.clone()).collect())
     }
 
-    /// Leaves the write to the next update of the key, if one waits that may continue from this value and none has
-    /// waited for too long. [`Update::written_by_next`] then awaits the result.
+    /// Hands the write over to the key's next update, if one is queued that may continue from this value and none has
+    /// waited too long. [`Update::written_by_next`] then awaits the result.
     pub(crate) fn leave_to_next(&self, merged: &Bytes) -> Option<oneshot::Receiver<Result<Stored, Error>>> {
         let mut state = self.lock();
         let since = state.unwritten_since.unwrap_or_else(Instant::now);
@@ -272,7 +274,8 @@ impl Update {
         }
     }
 
-    /// The result of a round whose write another update makes; see [`Update::finish_round`]. To be called on an I/O thread.
+    /// Awaits the result of a round whose write another update performs; see [`Update::finish_round`]. Must be called
+    /// on an I/O thread.
     pub(crate) async fn written_by_next(
         &self,
         result: oneshot::Receiver<Result<Stored, Error>>,
@@ -285,8 +288,8 @@ impl Update {
         }
     }
 
-    /// The write that ends a round: it replaces exactly the versions that were merged, and expires when they would
-    /// have, unless the update has a time to live of its own.
+    /// Builds the write that ends a round. It replaces exactly the versions that were merged, and inherits their expiry
+    /// time unless the update has its own TTL.
     pub(crate) fn write(&self, merged: Bytes) -> Result<Operation, Error> {
         let mut state = self.lock();
         let seen = state.seen.take();
@@ -319,7 +322,7 @@ impl Update {
                 return Ok(None);
             }
             Err(Error::TooManySiblings(_)) if may_repeat => return Ok(None),
-            // Somebody else was faster. Of those who write a key of a strong bucket at once, one always gets on.
+            // Another writer won the race. Among concurrent writers of a strong key, one always makes progress.
             Err(ref error @ Error::Conflict(_)) if !error.maybe_applied() && !self.remaining().is_zero() => {
                 (state.conflicts, state.must_pause) = (state.conflicts + 1, true);
                 return Ok(None);
@@ -336,7 +339,7 @@ impl Update {
         ended.map(Some)
     }
 
-    /// What the next update of the key may start from: the value that this one stored, if it has no siblings.
+    /// Returns the starting point for the key's next update: the value that this one stored, if it has no siblings.
     fn handover(&self, stored: &Stored, (value, seen): (Bytes, ReadVersions)) -> Option<Handover> {
         let context = stored.context.clone().filter(|_| stored.siblings == 1)?;
         let expires = match self.defaults.ttl {

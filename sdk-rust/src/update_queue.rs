@@ -48,7 +48,7 @@ struct Waiting {
     turn: oneshot::Sender<Option<Handover>>,
 }
 
-/// The options of an update: its consistency, its time to live if it sets one, and the number of its session.
+/// The options of an update: its consistency, its TTL if it sets one, and the number of its session.
 pub(crate) type UpdateOptions = (Consistency, (Option<Duration>, Option<u64>), Option<usize>);
 
 /// The relevant part of a read's result.
@@ -71,7 +71,7 @@ pub(crate) struct Handover {
     pub(crate) options: UpdateOptions,
     /// The updates whose changes are in this value and not written yet.
     pub(crate) unwritten: Vec<ResultSender>,
-    /// Since when the first of them has been waiting.
+    /// When the first of them began waiting.
     pub(crate) unwritten_since: Option<Instant>,
 }
 
@@ -141,8 +141,8 @@ impl QueuePosition {
         state.by_key.remove(&self.key);
     }
 
-    /// Lets the next update continue from the value that this one has merged and not written, and write it. Returns the
-    /// value if no update takes it.
+    /// Hands this update's merged but unwritten value to the next update, which continues from it and writes it.
+    /// Returns the value if no update takes it.
     pub(crate) fn pass_unwritten(&self, mut handover: Handover) -> Option<Handover> {
         let mut state = self.queues.lock();
         let queue = state.by_key.get_mut(&self.key).filter(|queue| queue.first == self.number);
@@ -160,7 +160,7 @@ impl QueuePosition {
         Some(handover)
     }
 
-    /// Whether it is this update's turn, or that of one that has taken too long while this one is next.
+    /// Whether it is this update's turn. It takes the turn if it is next and the current update has taken too long.
     fn overtakes(&self) -> bool {
         let mut state = self.queues.lock();
         let Some(queue) = state.by_key.get_mut(&self.key) else { return true };
@@ -177,8 +177,8 @@ impl QueuePosition {
 }
 
 impl Handover {
-    /// Whether an update may continue from it: the read behind it was started after the update, and so saw every write
-    /// that the update must see.
+    /// Whether an update may continue from this value. The underlying read must have started after the update did, so
+    /// that it saw every write that the update must see.
     fn suits(&self, begun: Instant, options: UpdateOptions) -> bool {
         self.seen.read_at >= begun && self.options == options
     }

@@ -126,7 +126,7 @@ impl Url {
         Ok((url, others))
     }
 
-    /// Parses what follows the scheme.
+    /// Parses the part after the scheme.
     fn of_url(rest: &str) -> Result<Self, String> {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -164,7 +164,7 @@ impl Url {
         Ok(())
     }
 
-    /// An empty value, as a template leaves it, sets nothing.
+    /// An empty value, such as an unfilled template produces, sets nothing.
     fn set(&mut self, name: &str, value: Option<String>) -> Result<(), String> {
         let path = |text: String| Ok(PathBuf::from(text));
         let set = match name {

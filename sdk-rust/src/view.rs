@@ -105,7 +105,7 @@ pub(crate) async fn explain(shared: &Shared, address: Address) -> Result<Explana
     })
 }
 
-/// Adds what another I/O thread knows of the nodes.
+/// Merges another I/O thread's view of the nodes.
 fn merge_nodes(nodes: &mut Vec<NodeStats>, seen: Vec<NodeStats>) {
     for (at, seen) in seen.into_iter().enumerate() {
         match nodes.get_mut(at) {

@@ -99,13 +99,13 @@ enum State {
 }
 
 struct Running {
-    /// Whether the nodes were read: nothing is missed from then on.
+    /// Whether the nodes' logs have been read. No write is missed from then on.
     has_begun: bool,
     batches: mpsc::Receiver<Result<Batch, Error>>,
     ready: VecDeque<Change>,
-    /// Continues after `ready`.
+    /// The resume token for the position after `ready`.
     next: Token,
-    /// Continues after what was returned.
+    /// The resume token for the position after the changes returned so far.
     token: Token,
 }
 
@@ -143,8 +143,8 @@ impl Watch {
         self
     }
 
-    /// Restricts the watch to one segment of the keys. It then polls only their owners, and its token names only those.
-    /// The token is valid for the same segment only. The watch of a group takes no segment.
+    /// Restricts the watch to one segment of the keys. It then polls only their owners, and its token lists only those.
+    /// The token is valid for the same segment only. A watch on a group can't have a segment.
     pub fn segment(mut self, segment: Segment) -> Self {
         self.segment = segment;
         self
@@ -159,7 +159,8 @@ impl Watch {
     /// Recovers from a gap instead of failing with `compacted`.
     ///
     /// The watch yields [`Marker::Reset`], the current values of all watched keys and [`Marker::Synced`], and then
-    /// continues. The nodes walk all their records for this, regardless of the prefix, unless the watch is of a group.
+    /// continues. The nodes read through all their records for this, regardless of the prefix, unless the watch is on a
+    /// group.
     pub fn resync(mut self, resync: bool) -> Self {
         self.resync = resync;
         self
@@ -208,7 +209,7 @@ impl Watch {
         matches!(&self.state, State::Running(running) if !running.ready.is_empty())
     }
 
-    /// Waits for the next changes, or for a newer token alone.
+    /// Waits for the next changes, or for just a newer token.
     fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if let State::New = self.state {
             self.state = State::Running(Box::new(self.begin()?));

@@ -70,12 +70,12 @@ impl Calls {
         self.by_token.is_empty() && !self.was_concurrent && !self.habit.looking
     }
 
-    /// Answers have arrived.
+    /// Records that answers have arrived.
     pub(super) fn note_answers(&mut self) {
         self.habit.answered();
     }
 
-    /// How many calls have not ended.
+    /// The number of pending calls.
     pub(super) fn count(&self) -> usize {
         self.by_token.len()
     }
@@ -123,7 +123,8 @@ impl Hasher for MultiplyHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // 2^64 divided by the golden ratio spreads numbers that differ in few bits; the rotation brings the best bits to both ends.
+        // Fibonacci hashing (2^64 divided by the golden ratio) spreads numbers that differ in few bits. The rotation
+        // moves the best-mixed bits to both ends.
         self.0 = number.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(26);
     }
 }

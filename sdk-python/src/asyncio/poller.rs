@@ -63,7 +63,7 @@ impl CallLatency {
     }
 }
 
-/// The callback of the loop in each iteration while it polls.
+/// The callback that the loop runs in each iteration while it polls.
 #[pyclass(frozen, module = "quorate._native")]
 pub(super) struct Poller {
     mailbox: Arc<Mailbox>,

@@ -56,7 +56,7 @@ mod platform {
 
     use rustix::event::{EventfdFlags, eventfd};
 
-    /// A counter in the kernel, readable while it is above zero.
+    /// An eventfd: a kernel counter that is readable while it is above zero.
     pub(crate) struct Descriptor(OwnedFd);
 
     impl Descriptor {
@@ -70,7 +70,7 @@ mod platform {
         }
 
         pub(super) fn lower(&self) {
-            // Fails only when the signal is lowered.
+            // This fails only if the signal is already clear.
             let _ = rustix::io::read(&self.0, &mut [0_u8; 8]);
         }
 
@@ -102,13 +102,13 @@ mod platform {
         }
 
         pub(super) fn raise(&self) {
-            // Fails only when the socket is full; then the signal is raised.
+            // This fails only if the socket is full, in which case the signal is already raised.
             let _ = (&self.written).write(&[1]);
         }
 
         pub(super) fn lower(&self) {
-            // The signal is raised once between two drains, so one read empties the socket; bytes that are left would
-            // wake the loop again.
+            // The signal is raised once between two drains, so one read empties the socket. Leftover bytes would wake
+            // the loop again.
             let _ = (&self.watched).read(&mut [0; 64]);
         }
 
@@ -122,7 +122,7 @@ mod platform {
 mod platform {
     use std::io;
 
-    /// Loops of this system can't watch our descriptors.
+    /// Event loops on this platform can't watch our descriptors.
     pub(crate) struct Descriptor(std::convert::Infallible);
 
     impl Descriptor {

@@ -95,7 +95,8 @@ impl Bucket {
                 let call = call.until(deadline::after(pages.timeout()));
                 let deadline = call.deadline;
                 tasks::begin(&call, move |bucket| async move {
-                    // A scan itself would wait for only a part of the page's timeout.
+                    // Wait for the connection here, because a scan would wait for only a fraction of the page's
+                    // timeout.
                     if !pages.is_watch() {
                         bucket.handle().shared.ready(deadline).await?;
                     }
@@ -171,7 +172,7 @@ impl Bucket {
                 crate::ranking::check_rule(self)?;
                 self.ask(Ask::Delete(DeleteEntry { key: member.into(), context: None }), options, token, sink)
             }
-            // A task would start too late to keep its order among the calls on the member.
+            // A task would start too late to preserve this call's order among the calls on the member.
             Request::Group(GroupCall::Score(member)) if self.group_name().is_some() => {
                 let call = builder();
                 call.translated(call.operation(member.into(), Action::Get { without_values: false }), |reply| {
@@ -264,8 +265,8 @@ impl Bucket {
         self.scan_pages_in(options, ScanRange::default())
     }
 
-    /// Like [`Bucket::scan_pages`], for a part of the keys. With a prefix, the timeout applies to each request to a
-    /// node, because the search for the next matching key may take many of them.
+    /// Like [`Bucket::scan_pages`], for a subset of the keys. With a prefix, the timeout applies to each request to a
+    /// node, because finding the next matching key may take many requests.
     pub fn scan_pages_in(&self, options: &ScanOptions, range: ScanRange) -> Arc<ScanPages> {
         Arc::new(ScanPages::new(self, options, range))
     }
@@ -305,7 +306,7 @@ impl Client {
 }
 
 impl Defaults {
-    /// Gives a handle the options that matter in a strong bucket.
+    /// Applies the options that are relevant in a strong bucket to a handle.
     fn for_strong(self, bucket: Bucket) -> Bucket {
         let bucket = bucket.timeout(self.timeout);
         if self.consistency.is_each_quorum() { bucket.each_quorum() } else { bucket }
@@ -329,7 +330,7 @@ pub(super) struct CallBuilder<'a, S: Sink> {
     pub(super) deadline: Instant,
     pub(super) token: u64,
     pub(super) sink: &'a Arc<S>,
-    /// The handle of the update that it is a step of: that may have begun in another session.
+    /// For a step of an update, the update's handle, which may belong to a different session.
     pub(super) update: Option<Arc<Handle>>,
 }
 
@@ -351,7 +352,7 @@ impl<S: Sink + 'static> CallBuilder<'_, S> {
         self.until(deadline::after(wait.saturating_add(timeouts)))
     }
 
-    /// A step of an update, with the deadline and the trace of the whole.
+    /// Makes this call a step of an update, with that update's deadline and trace.
     fn step_of(self, update: &Update) -> Self {
         let defaults = Defaults { trace: update.trace(), ..self.defaults };
         Self { defaults, update: Some(Arc::clone(update.handle())), ..self.until(update.deadline()) }
@@ -404,7 +405,7 @@ impl<S: Sink + 'static> CallBuilder<'_, S> {
 }
 
 impl Answer {
-    /// The answer that the reply to a single operation gives.
+    /// Converts the reply to a single operation into an answer.
     pub(super) fn from_reply(reply: Reply) -> Result<Self, Error> {
         match reply.outcome {
             dynamo::operation::Outcome::Stored { .. } => Stored::from_reply(reply).map(Self::Stored),
@@ -435,8 +436,8 @@ fn writes(replies: batch::Replies) -> Answer {
     Answer::Writes(replies.map(|reply| reply.and_then(Stored::from_reply)).collect())
 }
 
-/// Pings every node. A fifth of the timeout is kept back, so that nodes that do not answer are reported before the call
-/// itself times out.
+/// Pings every node. A fifth of the timeout is reserved, so that unresponsive nodes are reported before the call itself
+/// times out.
 async fn ping(bucket: Bucket, defaults: Defaults) -> Result<Answer, Error> {
     let until = deadline::after(defaults.timeout - defaults.timeout / 5);
     let shared = &bucket.handle().shared;

@@ -83,7 +83,7 @@ mod tests {
         static ENDED: Cell<Option<Arc<dyn Completer>>> = const { Cell::new(None) };
     }
 
-    /// While one thread builds the answer, another thread also finds that all operations have ended.
+    /// While one thread builds the answer, another thread also finds that all operations have completed.
     fn overtaken(replies: Replies) -> Answer {
         ENDED.take().into_iter().for_each(|batch| batch.flush());
         Answer::Reads(replies.map(|reply| reply.and_then(Lookup::from_reply)).collect())
@@ -104,7 +104,7 @@ mod tests {
         let get = |key: &str| Ok(bucket.operation(key.to_owned(), Action::Get { without_values: true }));
         begin(&asking, keys.into_iter().map(get), false, overtaken).unwrap();
 
-        // No I/O thread runs: the test ends the operations itself.
+        // No I/O thread runs: the test completes the operations itself.
         let mut contents = Contents::default();
         shared.queues[0].take(&mut contents);
         assert_eq!(contents.submissions.len(), keys.len());

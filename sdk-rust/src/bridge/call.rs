@@ -73,7 +73,7 @@ impl<S: Sink> Call<S> {
         !self.open.is_withdrawn() && self.sink.is_wanted(self.token)
     }
 
-    /// No result is wanted any more.
+    /// Cancels the call, because its result is no longer wanted.
     pub(super) fn leave(&self) {
         self.shared.calls.withdraw(self.id.sequence);
     }

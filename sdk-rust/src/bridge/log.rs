@@ -75,7 +75,7 @@ pub fn drain(into: &mut Vec<Record>) -> u64 {
     std::mem::take(&mut records.forgotten)
 }
 
-/// In a child of `fork`: starts without records and without a callback. Those of the parent stay with it.
+/// In a forked child, starts with no records and no callback. The parent keeps its own.
 pub(super) fn forked_child() {
     // The child has only this thread, so the cell can't have been set by another.
     _ = current().next.set(Box::new(Generation::new()));
@@ -85,8 +85,8 @@ static INSTALLED: AtomicBool = AtomicBool::new(false);
 static LEVEL: AtomicU8 = AtomicU8::new(0);
 static FIRST: Generation = Generation::new();
 
-/// The records of one process, and those of its child if it has called `fork`. A thread of the parent may have held the
-/// lock at the fork; in the child it would stay locked for ever, so the child has a new one.
+/// The records of one process, with a link to those of its forked child. A parent thread may have held the lock during
+/// the fork, and it would never be released in the child, so the child gets a new one.
 struct Generation {
     records: Mutex<Records>,
     next: OnceLock<Box<Self>>,
@@ -159,7 +159,7 @@ impl Visit for Text {
             true => write!(into, "{value:?}"),
             false => write!(into, " {}={value:?}", field.name()),
         };
-        // A value that can't be shown is left out.
+        // A value that can't be formatted is omitted.
         let _ = written;
         if into.len() > MESSAGE_BYTES_MAX {
             let end = (0..=MESSAGE_BYTES_MAX).rev().find(|at| into.is_char_boundary(*at)).unwrap_or(0);
@@ -168,7 +168,7 @@ impl Visit for Text {
     }
 }
 
-/// The severity of a level; larger is worse.
+/// The severity of a level. Higher is more severe.
 fn rank(level: &Level) -> u8 {
     match *level {
         Level::TRACE => 0,

@@ -90,9 +90,9 @@ pub struct ScanPages {
     timeout: Duration,
     is_watch: bool,
     state: Mutex<State>,
-    /// How far a watch has come, and its last page until somebody has taken it.
+    /// A watch's resume token, and its last page until that is acknowledged.
     shown: Mutex<(String, Vec<Scanned>)>,
-    /// Ends the page that a watch waits for.
+    /// Ends a watch's pending page request.
     is_over: Notify,
     /// Signaled when a page request has finished. For a watch whose request was canceled, that may take a moment.
     is_free: Notify,
@@ -103,10 +103,10 @@ enum State {
     Watching(Changes),
     /// A page is being read.
     Busy,
-    /// The error of a key after the page that was returned last, or the error that ended a watch.
+    /// The error of a key that follows the last returned page, or the error that ended a watch.
     Failed(Error),
     Over,
-    /// It was ended by its reader.
+    /// The reader has closed it.
     NoMore,
 }
 
@@ -232,7 +232,7 @@ impl ScanPages {
         let mut ending = PageGuard { pages: self, state: State::Over };
         let mut page = Vec::new();
         ending.state = loop {
-            // Waits for the first key only, and adds those that are already there.
+            // Waits only for the first key, then adds those that are already available.
             let next = if page.is_empty() { Some(scan.next().await) } else { scan.next().now_or_never() };
             match next {
                 Some(Some(Ok(scanned))) => page.push(scanned),
@@ -249,7 +249,7 @@ impl ScanPages {
     }
 
     async fn next_changes(&self, watch: Changes) -> Result<Vec<Scanned>, Error> {
-        // While it waits, a page has taken nothing from the watch.
+        // A page request consumes nothing from the watch while it waits.
         let mut ending = PageGuard { pages: self, state: State::Watching(watch) };
         let left = self.shown().1.clone();
         if !left.is_empty() {
@@ -281,7 +281,7 @@ impl ScanPages {
     }
 }
 
-/// The next changes of a watch; none if nothing happens, or if it begins.
+/// Returns the next changes of a watch. The page is empty if the watch is idle or has just started.
 async fn page_of(watch: &mut Watch) -> Result<Vec<Scanned>, Error> {
     let mut page = Vec::new();
     if !watch.has_begun() {
@@ -338,7 +338,7 @@ pub fn cursor(KeyName { bucket, group, key }: KeyName<'_>) -> String {
     Scanned { bucket, key, siblings: 0, value_bytes: 0, found: None }.cursor()
 }
 
-/// [`Answer`] can't grow, so the token of the next page follows the items, as a key without a bucket.
+/// [`Answer`] can't gain variants, so the next page's token follows the items, as a key without a bucket.
 impl From<Page> for Answer {
     fn from(Page { mut items, next }: Page) -> Self {
         let token = |next: String| Scanned {

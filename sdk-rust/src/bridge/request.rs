@@ -75,8 +75,8 @@ pub enum Request {
         /// Overrides the bucket's TTL. Without either, the key keeps its expiry.
         ttl: Option<Duration>,
     },
-    /// Read a counter, set or map: [`Answer::Values`], with UTF-8 texts. They are a counter's decimal total, a set's
-    /// members, or a map's names and JSON values in turn.
+    /// Read a counter, set or map: [`Answer::Values`], with UTF-8 strings. They are a counter's decimal total, a set's
+    /// members, or a map's alternating names and JSON values.
     View(Bytes, Kind),
     /// Read this many of the highest integer fields of a map: [`Answer::Values`], with alternating names and decimal
     /// numbers.

@@ -43,7 +43,7 @@ where
     let shared = &asking.bucket.handle().shared;
     asking.sink.expect(asking.token, asking.deadline, false);
     let (ticket, bucket, deadline) = (call.ticket(), asking.bucket.clone(), asking.deadline);
-    // If the thread accepts no more jobs, or ends before this one does, dropping `call` delivers the error.
+    // If the thread accepts no more jobs, or exits before this job finishes, dropping `call` delivers the error.
     shared.queues[0].push_job(Box::new(move |_| {
         spawn_local(async move {
             let open = Arc::clone(call.open());
@@ -60,7 +60,7 @@ where
     ticket
 }
 
-/// Closes the client. This always completes, because every accepted operation ends by its deadline.
+/// Closes the client. This always completes, because every accepted operation completes by its deadline.
 pub(super) fn close<S: Sink + 'static>(asking: &CallBuilder<'_, S>) -> Ticket {
     let shared = &asking.bucket.handle().shared;
     let (token, sink) = (asking.token, Arc::clone(asking.sink));

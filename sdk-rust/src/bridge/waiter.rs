@@ -147,13 +147,12 @@ impl Waiter {
     }
 }
 
-/// In a child of `fork`: the parent's waiting threads do not exist here.
+/// Resets the count in a forked child, where the parent's waiting threads do not exist.
 pub(super) fn forked_child() {
     WAITING.store(0, Ordering::Relaxed);
 }
 
-/// Adds a measurement to [`USUAL_NANOS`] with a weight of an eighth. Of two threads that do so at once, one measurement
-/// is lost.
+/// Adds a sample to [`USUAL_NANOS`] with a weight of 1/8. If two threads race, one sample is lost.
 fn note_wait(took: Duration) {
     let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX).min(NANOS_MAX);
     let usual = USUAL_NANOS.load(Ordering::Relaxed);
@@ -178,8 +177,7 @@ impl Completer for Waiter {
 impl Sink for Waiter {
     fn deliver(&self, token: u64, result: Result<Answer, Error>) {
         let mut state = self.lock();
-        // An answer to an earlier call that was canceled while it was being delivered must not be taken for this
-        // one's.
+        // The answer to an earlier call that was canceled during delivery must not be mistaken for this call's.
         if !state.left && state.token.is_none_or(|expected| expected == token) {
             state.answer = Some(result);
             self.full.store(true, Ordering::Release);

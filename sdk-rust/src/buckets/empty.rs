@@ -76,7 +76,8 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     Ok(deleted)
 }
 
-/// Nodes before version 0.3 skip the keys that a read does not find, although they may have a value that lost to a delete.
+/// Deletes the keys that nodes before version 0.3 skip: those that a read does not find, but that may still hold a
+/// value superseded by a delete.
 async fn delete_losers(client: &Client, name: &str, level: Level) -> Result<(), Error> {
     let delete = async |key: Scanned| client.bucket(&key.bucket).level(level).delete(key.key).await.map(drop);
     let keys = client.bucket(name).level(Level::One).scan().with_groups().with_losers();

@@ -92,7 +92,7 @@ pub(super) async fn set_on(
     Ok(options)
 }
 
-/// Asks one node after the other until one accepts the change or refuses it for good. The request is idempotent.
+/// Tries the nodes in turn until one accepts the change or rejects it permanently. The request is idempotent.
 async fn ask_in_turn(
     client: &Client,
     survey: &Survey,

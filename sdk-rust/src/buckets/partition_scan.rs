@@ -161,7 +161,8 @@ impl<'c> PartitionScan<'c> {
                 }
             }
         }
-        // Waiting may help with a stale view. That a node is down explains less than another node's answer.
+        // Prefer a stale-view error, which waiting may resolve. A connection error is less informative than another
+        // node's reply.
         match errors.into_iter().max_by_key(|error| (is_stale(error), !matches!(error, Error::Connection(_)))) {
             Some(error @ Error::Connection(_)) if !read.has_quorum() => Err(Error::unavailable(format!(
                 "only {} of the {} owners that are needed responded ({})",
@@ -190,7 +191,7 @@ fn groups(layout: &Layout) -> Vec<Cursor> {
     groups
 }
 
-/// A group of its own for each partition, in a layout with `more_bits` more partition bits.
+/// Returns a separate group for each partition, in a layout with `more_bits` more partition bits.
 fn split(group: &Cursor, more_bits: u8) -> impl Iterator<Item = Cursor> {
     let parts = group.partitions.iter().flat_map(move |partition| partition << more_bits..(partition + 1) << more_bits);
     parts.map(move |partition| Cursor {
@@ -201,12 +202,12 @@ fn split(group: &Cursor, more_bits: u8) -> impl Iterator<Item = Cursor> {
     })
 }
 
-/// Whether the node may be able to serve its other partitions.
+/// Whether the error is specific to a partition, so that the node may still serve its others.
 fn is_of_one_partition(error: &Error) -> bool {
     is_stale(error) || matches!(error, Error::Corrupt(_))
 }
 
-/// Whether the node has another layout, or has not received the partition yet.
+/// Whether the node has a different layout, or has not received the partition yet.
 fn is_stale(error: &Error) -> bool {
     error.code() == "stale_view"
 }

@@ -76,8 +76,8 @@ async fn visit_owners(client: &Client, request: impl Fn(Cursor) -> DropRequest) 
     PartitionScan::new(client, Required::All).run(concurrency, visit, drop, drop).await
 }
 
-/// Waits for the writes that other regions have yet to send, since they may have lost to a write in this one. Returns
-/// whether there are other regions.
+/// Waits for the writes that other regions have yet to send, since a write in this region may have superseded them.
+/// Returns whether there are other regions.
 pub(super) async fn await_regions(client: &Client, name: &str) -> Result<bool, Error> {
     if !client.shared().layout_and_rules().1.is_linked {
         return Ok(false);
@@ -116,7 +116,7 @@ pub(super) async fn commit_properties<E: From<Error>>(
     }
 }
 
-/// Asks one node after the other until one commits the change or refuses it for good. The request is idempotent.
+/// Tries the nodes in turn until one commits the change or rejects it permanently. The request is idempotent.
 pub(super) async fn propose(
     client: &Client,
     survey: &Survey,
@@ -137,7 +137,8 @@ pub(super) async fn propose(
                 }
                 Err(error) => error,
             };
-        // The node has checked them. It then failed to confirm the rule with all regions, which a drop does not need.
+        // The node has checked the permissions. It then failed to confirm the conflict rule with all regions, which a
+        // drop does not need.
         if only_checks_rights && error.code() == "unavailable" {
             let layout = client.cached_ring();
             return Ok(CommitResult {
@@ -152,7 +153,7 @@ pub(super) async fn propose(
         if !error.retryable() {
             return Err(error.with_doubt(maybe_applied));
         }
-        // That another node is down explains less than a node's answer.
+        // A connection error is less informative than another node's reply.
         if last.is_none() || !matches!(error, Error::Connection(_)) {
             last = Some(error);
         }
@@ -160,7 +161,7 @@ pub(super) async fn propose(
     Err(last.unwrap_or_else(no_node).with_doubt(maybe_applied))
 }
 
-/// How a bucket works. A strong one has one level, whatever was set.
+/// Returns a bucket's effective properties. A strong bucket always uses `quorum`, whatever level was set.
 pub fn effective(layout: &Layout, name: &str) -> BucketProperties {
     match layout.bucket(name) {
         BucketProperties { conflict_rule: ConflictRule::Strong, .. } => {

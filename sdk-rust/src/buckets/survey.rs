@@ -70,7 +70,7 @@ impl Survey {
                     survey.silent.remove(&node);
                     survey.statuses.insert(node, status);
                 }
-                // That a node is down explains less than another node's answer.
+                // A connection error is less informative than another node's reply.
                 Err(Error::Connection(_)) if survey.problem.is_some() => {}
                 Err(error) => survey.problem = Some(error),
             }
@@ -83,8 +83,8 @@ impl Survey {
         self.statuses.values().all(|status| status.epoch >= epoch)
     }
 
-    /// The nodes to ask for a change of the ring. All clients ask them in the same order, so that one node queues their
-    /// requests. Nodes of release 0.1.0 are asked only if no other node responds.
+    /// The nodes to ask for a ring change. All clients try them in the same order, so that one node queues their
+    /// requests. Nodes of release 0.1.0 are tried only if no other node responds.
     pub(super) fn proposers(&self) -> Vec<NodeIndex> {
         let is_any_newer = self.statuses.values().any(checks_features);
         self.statuses
@@ -119,13 +119,14 @@ impl Survey {
         )))
     }
 
-    /// The names of the owners of a partition that may all lack a write, if there are as many as a scan reads. A write
-    /// at `available` may be on fallbacks, which a scan does not ask. Only the hints of nodes that respond are known.
+    /// Returns the names of a partition's owners that may all be missing a write, if there are enough of them to form a
+    /// scan's read quorum. A write at `available` may be on fallbacks, which a scan does not query. Only the hints on
+    /// responding nodes are known.
     pub fn owners_behind(&self, layout: &Layout, reads_all: bool) -> Option<Vec<String>> {
         read_quorum_among(layout, &self.awaiting_hints(), reads_all)
     }
 
-    /// The owners, down or awaiting hints, that may hide keys from a scan of whatever can be reached.
+    /// Returns the owners that are down or awaiting hints, if they could hide keys from a scan of the reachable nodes.
     pub fn unreliable_owners(&self, layout: &Layout) -> Option<Vec<String>> {
         read_quorum_among(layout, &(&self.awaiting_hints() | &self.silent), false)
     }

@@ -100,7 +100,7 @@ fn most_recent(replicas: Vec<Replica>) -> Replica {
     chosen
 }
 
-/// For clusters with nodes that can't count.
+/// The fallback for clusters with nodes that do not support counting.
 async fn count_by_scan(client: &Client, name: Option<&str>, level: Option<Level>) -> Result<Contents, Error> {
     let scan = name.map_or_else(|| client.scan_all(), |name| client.bucket(name).scan());
     let mut scan = level.into_iter().fold(scan, Scan::level);

@@ -71,14 +71,14 @@ fn start(shared: &Arc<Shared>, make: MakeRuntime) {
     if shared.is_closed() {
         return;
     }
-    // The client has all of its threads or none: the first connects only when the others have their runtimes.
+    // Either all threads start or none does: the first connects only once the others have their runtimes.
     spawn(first, make, move || {
         let (begun, others_begun) = mpsc::channel::<()>();
         for thread_guard in others {
             let begun = begun.clone();
             spawn(thread_guard, make, move || drop(begun));
         }
-        // Each thread drops its sender when it has begun or failed.
+        // Each thread drops its sender once it has started or failed.
         drop(begun);
         _ = others_begun.recv();
     });
@@ -114,7 +114,7 @@ fn drive(runtime: LocalRuntime, shared: &Arc<Shared>, at: usize) {
     };
     driver.stop(&error);
     drop(driver);
-    // Ends the other tasks, scans and the like, so that nothing is open when the end of the client is announced.
+    // Stop the other tasks, such as scans, so that nothing is still open when the client reports that it has closed.
     runtime.shutdown_timeout(FAREWELL);
 }
 

@@ -44,7 +44,7 @@ pub(super) static PAYS: LazyLock<bool> =
 
 /// Recent timings of the callers of one thread.
 pub(super) struct BusyPoll {
-    /// When the last operation ended, if none has arrived since.
+    /// When the last operation completed, if none has arrived since.
     idle_since: Cell<Option<Instant>>,
     /// The average idle time before the next operation arrives.
     pause_micros: Cell<f32>,
@@ -73,7 +73,7 @@ impl Default for BusyPoll {
 }
 
 impl BusyPoll {
-    /// Operations have arrived.
+    /// Records that operations have arrived.
     pub(super) fn note_arrival(&self, now: Instant) {
         if let Some(since) = self.idle_since.take() {
             fold(&self.pause_micros, now.saturating_duration_since(since));
@@ -86,7 +86,7 @@ impl BusyPoll {
         self.ended.set((count > 1).then(|| (Instant::now(), count.min(GATHERED_MAX))));
     }
 
-    /// All operations have ended.
+    /// Records that all operations have completed.
     fn note_idle(&self, now: Instant) {
         self.idle_since.set(Some(now));
         if let Some(since) = self.busy_since.take() {
@@ -94,7 +94,7 @@ impl BusyPoll {
         }
     }
 
-    /// Whether to poll the sockets: answers arrive soon, and so do the operations that follow them.
+    /// Whether to poll the sockets, which pays off if both the replies and the next operations arrive quickly.
     fn watching_pays(&self) -> bool {
         let most = WATCH_MAX.as_micros() as f32;
         *PAYS && self.answer_micros.get() < most && self.pause_micros.get() < most
@@ -112,8 +112,8 @@ fn fold(average_micros: &Cell<f32>, measured: Duration) {
 }
 
 impl Driver {
-    /// Writes that ended together are mostly followed by as many, one after the other. Once the first is there, this
-    /// waits a moment for the others, so that they share a call and a flush.
+    /// Writes that completed together are usually followed by as many new ones, in quick succession. After the first
+    /// arrives, this waits briefly for the others, so that they share a call and a flush.
     pub(super) fn gather(&self) {
         let queue = &self.shared.queues[self.thread];
         if queue.looks_empty() {
@@ -125,11 +125,11 @@ impl Driver {
         while queue.submissions() < count && Instant::now() < until {
             thread::yield_now();
         }
-        // The pass that follows takes what has arrived.
+        // The next pass drains whatever has arrived.
         queue.may_sleep();
     }
 
-    /// Operations are in flight: keeps the thread awake for a moment, so that it polls its sockets.
+    /// While operations are in flight, keeps the thread awake briefly so that it polls its sockets.
     pub(super) fn poll_sockets(self: &Rc<Self>) {
         if !self.busy_poll.watching_pays()
             || self.shared.admitted() > WATCHED_MAX
@@ -153,7 +153,7 @@ impl Driver {
         });
     }
 
-    /// No operation is in flight: polls the queue for a moment, if the next operation is likely to arrive.
+    /// While no operation is in flight, polls the queue briefly if another is likely to arrive.
     pub(super) fn poll_queue(self: &Rc<Self>) {
         let now = Instant::now();
         self.busy_poll.note_idle(now);

@@ -44,10 +44,10 @@ struct State {
     /// When the deadlines are checked next.
     due: Option<Instant>,
     is_connecting: bool,
-    /// No more calls are accepted. An attempt in flight closes the client when it ends.
+    /// No more calls are accepted. A connection attempt in flight closes the client when it finishes.
     is_closing: bool,
-    /// For each operation that waited, in ascending order: the sequence number that its caller has, and the one that
-    /// it was submitted with.
+    /// Maps each queued operation's sequence number, as its caller knows it, to the one that it was submitted with. In
+    /// ascending order.
     renumbered: Vec<(u64, u64)>,
 }
 
@@ -105,7 +105,7 @@ impl Shared {
         Ok(self.wait(state, Waiting { deadline, call: Call::Operation { token, completer, submit } }))
     }
 
-    /// Fails the waiting calls and closes the client, unless it is connected: it has lost an I/O thread.
+    /// Called when an I/O thread is lost. Fails the waiting calls and closes the client, unless it is connected.
     pub(super) fn abandon(&self, error: &Error) {
         if !self.is_connected() {
             self.gate.lock().is_closing = true;
@@ -179,7 +179,7 @@ impl Shared {
 }
 
 impl Gate {
-    /// Accepts no more calls. Returns false if an attempt is in flight, which then closes the client.
+    /// Stops accepting calls. Returns false if a connection attempt is in flight, which then closes the client.
     pub(super) fn close(&self) -> bool {
         let mut state = self.lock();
         state.is_closing = true;
@@ -253,7 +253,7 @@ impl Call {
 }
 
 impl Driver {
-    /// Makes an attempt whenever calls wait, until one succeeds.
+    /// Makes a connection attempt whenever calls are waiting, until one succeeds.
     pub(super) async fn connect_on_demand(self: Rc<Self>) {
         let shared = &self.shared;
         while !shared.is_connected() {
@@ -271,7 +271,7 @@ impl Driver {
         }
     }
 
-    /// It continues after its callers have timed out, so that calls with short timeouts do not prevent connecting.
+    /// An attempt continues after its callers have timed out, so that short timeouts do not prevent connecting.
     async fn attempt(self: &Rc<Self>) -> Result<(), Error> {
         let shared = &self.shared;
         shared.config.load()?;

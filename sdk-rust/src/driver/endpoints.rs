@@ -91,13 +91,13 @@ async fn is_of_another(config: &Config, layout: &Layout, connection: &Connection
     if connection.hello.cluster != layout.cluster {
         return true;
     }
-    // It sends no layout where its own is the same.
+    // A node sends no layout if its own is the same.
     let answer = timeout(config.timeout, fetch(&connection.kv, Some(layout), config.timeout)).await;
     matches!(answer, Ok(Ok(Some(its))) if !is_same_cluster(layout, &its))
 }
 
-/// Two endpoints belong to two clusters. If one of the clusters has all endpoints among its addresses, it is the one
-/// that is meant: the address of one of its nodes was given to the other cluster.
+/// Resolves a conflict between endpoints of two clusters. If all endpoints are among one cluster's addresses, that is
+/// the intended cluster: the address of one of its nodes was reassigned to the other.
 async fn one_of_two(
     config: &Config,
     first: EndpointReply,
@@ -131,13 +131,13 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
         endpoints.swap(at, random.below(at as u64 + 1) as usize);
     }
     let stagger = stagger(config);
-    // What is left after that is for the check of the other endpoints.
+    // The remaining time is reserved for checking the other endpoints.
     let until = Instant::now() + connect_within(config) - config.connect_timeout / 2;
     let (mut asked, mut problems, mut refused) = (FuturesUnordered::new(), Vec::new(), None);
     let mut waiting = endpoints.into_iter();
     loop {
         asked.extend(waiting.next().map(|endpoint| fetch_from(config, endpoint, until)));
-        // The next endpoint is asked when one has failed, or has not answered for a while.
+        // The next endpoint is tried when one fails or is slow to respond.
         let limit = if waiting.len() > 0 { stagger } else { connect_within(config) };
         match timeout(limit, asked.next()).await {
             Ok(Some(Ok(answer))) if followed.is_none_or(|followed| is_same_cluster(followed, &answer.layout)) => {
@@ -160,21 +160,21 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
     )))
 }
 
-/// The longest that finding a cluster can take: until the last endpoint is asked, it has answered, the layout has
-/// arrived, and the other endpoints were checked.
+/// The maximum duration of cluster discovery: the time to reach the last endpoint, get its response, fetch the layout
+/// and check the other endpoints.
 pub(crate) fn connect_within(config: &Config) -> Duration {
     config.connect_timeout.saturating_mul(3).saturating_add(config.timeout)
 }
 
-/// How long an endpoint is tried alone before the next one is asked as well.
+/// How long an endpoint is tried alone before the next one is tried in parallel.
 fn stagger(config: &Config) -> Duration {
     let endpoints = u32::try_from(config.endpoints.len()).unwrap_or(u32::MAX);
     config.connect_timeout / endpoints.max(STAGGERS_MIN)
 }
 
-/// Whether a layout is of the cluster that is followed. Clusters of the first version derive their ids from the
-/// cluster's name and the nodes' names, so the ids are not enough: the layouts must have a member in common, and the
-/// same epoch must have the same layout.
+/// Whether a layout belongs to the client's cluster. Clusters of the first version derive their IDs from the cluster
+/// and node names, so equal IDs are not enough: the layouts must have a member in common, and must be equal if their
+/// epochs are.
 fn is_same_cluster(followed: &Layout, layout: &Layout) -> bool {
     let is_same_epoch = (followed.generation, followed.epoch) == (layout.generation, layout.epoch);
     followed.cluster == layout.cluster
@@ -191,8 +191,8 @@ fn has_address(layout: &Layout, endpoint: &str) -> bool {
     layout.members.iter().any(|member| member.addresses.iter().any(|address| address == endpoint))
 }
 
-/// Fetches the layout from an endpoint. While the endpoint does not answer in time, it is asked again: under load, a
-/// node that is up may be late. Other problems are final.
+/// Fetches the layout from an endpoint. Timeouts are retried, because a node that is up may be slow under load. Other
+/// errors are final.
 async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result<EndpointReply, Error> {
     let ask = async |timeouts| -> Result<_, Error> {
         let (caller, budget) = (transport::Caller { timeouts, ..config.caller() }, Budget::new(REPLY_BYTES_MAX));

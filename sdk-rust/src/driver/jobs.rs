@@ -79,12 +79,12 @@ pub(crate) struct ScanPageError {
     pub(crate) error: Error,
 }
 
-/// The kind of the reason.
+/// The category of the error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanPageErrorReason {
     /// The node is still receiving the partition.
     StillReceiving,
-    /// The node's ring is not the one that this client knows, or the client is about to leave it.
+    /// The node's layout differs from the client's, or the client is about to leave that ring.
     StaleLayout,
     /// Any other reason.
     Other,
@@ -131,7 +131,7 @@ impl Shared {
 }
 
 impl Driver {
-    /// A page of a scan from one node. Partition numbers are those of the layout of `epoch`.
+    /// Fetches a page of a scan from one node. Partition numbers refer to the layout of `epoch`.
     pub(crate) async fn scan(
         self: Rc<Self>,
         node: NodeId,
@@ -152,7 +152,7 @@ impl Driver {
         self.page_of(node, piece.await)
     }
 
-    /// One owner's list of a group. The owners are those of the layout of `epoch`.
+    /// Fetches one owner's listing of a group. Ownership refers to the layout of `epoch`.
     pub(crate) async fn list(
         self: &Rc<Self>,
         node: NodeId,
@@ -176,7 +176,7 @@ impl Driver {
         self.page_of(node, list.await)
     }
 
-    /// Follows the layout and the region's state that a node's reply shows, and classifies its error.
+    /// Applies the layout version and region state in a node's reply, and classifies its error.
     pub(super) fn page_of<T>(
         self: &Rc<Self>,
         node: NodeId,
@@ -256,7 +256,7 @@ impl Driver {
         .await
     }
 
-    /// The response time of a node, without any work for it.
+    /// Measures a node's round-trip time, with a request that causes no work.
     pub(crate) async fn ping(self: Rc<Self>, node: NodeId, budget: Duration) -> Result<Duration, Error> {
         self.within(budget, async {
             let node = self.capabilities(node).await?.node;
@@ -288,14 +288,14 @@ impl Driver {
         ThreadView { counts: engine.counts, in_flight, waiting, budget_tokens: engine.budget_tokens(), nodes }
     }
 
-    /// The nodes that a read and a write of this identifier would go to now.
+    /// Returns the nodes that would currently coordinate a read and a write of this ring position.
     pub(crate) fn coordinators(&self, id: &Id) -> (Option<NodeIndex>, Option<NodeIndex>) {
         let mut engine = self.engine();
         let mut ask = |kind| engine.would_go_to(Route { id, kind, owners_used: 0, fallbacks: true, tried: &[] });
         (ask(Kind::Read), ask(Kind::Write))
     }
 
-    /// The interfaces of a node, over a connection that is opened if there is none.
+    /// Returns a node's RPC interfaces, and opens a connection if there is none.
     pub(super) async fn capabilities(self: &Rc<Self>, node: NodeId) -> Result<Capabilities, Error> {
         let gone = || Error::connection("the node is no longer in the layout; nothing was sent");
         let link = {

@@ -109,7 +109,7 @@ impl Lease {
             dispatcher.leased_until = dispatcher.leased_until.and(Some(now + TERM));
             dispatcher.leased_until?;
             let has_sent = shared.send_deferred(dispatcher, now)?;
-            // The reply to a call that has just left can't be there yet.
+            // The reply to a call that was just sent can't have arrived yet.
             let has_received = reads && !has_sent && shared.receive(dispatcher, now)?;
             shared.complete(dispatcher)?;
             Some((has_sent || has_received, dispatcher.is_idle()))
@@ -147,7 +147,7 @@ impl Drop for Lease {
 }
 
 impl Shared {
-    /// Grants a lease if that is likely to pay.
+    /// Grants a lease if that is likely to pay off.
     pub(crate) fn lease(self: &Arc<Self>) -> Option<Lease> {
         let (queue, leases) = (&self.queues[0], &self.leases);
         if queue.is_held() {
@@ -161,7 +161,7 @@ impl Shared {
         lease
     }
 
-    /// The lease that its last holder has left to another future.
+    /// Takes over the lease that its last holder offered to another future.
     pub(crate) fn offered_lease(self: &Arc<Self>) -> Option<Lease> {
         self.leases.is_offered.load(Relaxed).then(|| self.lease())?
     }
@@ -225,7 +225,7 @@ impl Shared {
         Some(true)
     }
 
-    /// Delivers results under the lock, so that the client can't report its end before them.
+    /// Delivers results under the lock, so that the client can't report that it has closed before they are delivered.
     fn complete(&self, dispatcher: &mut Dispatcher) -> Option<()> {
         dispatcher.effects.iter().all(|effect| matches!(effect, Effect::Complete { .. })).then_some(())?;
         self.release(dispatcher.take_released());
@@ -247,7 +247,7 @@ impl Leases {
         }
     }
 
-    /// Allows leases for a moment, unless the I/O thread has more replies to handle.
+    /// Allows leases briefly, unless the I/O thread has more replies to handle.
     pub(super) fn note_reply(&self, now: Instant, is_last: bool) {
         self.until_micros.store(if *PAYS && is_last { self.micros(now + PAUSE_MAX) } else { 0 }, Relaxed);
     }

@@ -78,7 +78,7 @@ impl Queue {
         self.add(|contents| contents.jobs.push(job))
     }
 
-    /// Wakes the thread although nothing was added.
+    /// Wakes the thread without adding anything.
     pub(crate) fn wake(&self) {
         self.filled.store(true, Ordering::SeqCst);
         self.wake_if_asleep();
@@ -97,26 +97,26 @@ impl Queue {
         self.woken.store(false, Ordering::Release);
     }
 
-    /// The thread polls the queue and needs no wake until [`Queue::may_sleep`].
+    /// Suppresses wakeups while the thread polls the queue, until [`Queue::may_sleep`].
     pub(crate) fn stay_awake(&self) {
         self.woken.store(true, Ordering::Release);
     }
 
-    /// The thread stops polling. Returns false if something was added without waking it.
+    /// Called when the thread stops polling. Returns false if something was added without waking it.
     pub(crate) fn may_sleep(&self) -> bool {
-        // A swap, not a store: it synchronises with a producer that found `woken` set and left out the wake, so its
-        // addition is seen below.
+        // A swap, not a store: it synchronizes with a producer that found `woken` set and skipped the wakeup, so that
+        // producer's item is visible below.
         self.woken.swap(false, Ordering::SeqCst);
         self.looks_empty()
     }
 
-    /// Whether nothing was added, as far as can be seen without the lock.
+    /// Whether the queue appears empty, checked without the lock.
     pub(crate) fn looks_empty(&self) -> bool {
         !self.filled.load(Ordering::SeqCst)
     }
 
-    /// Swaps the contents with `contents`, which must be empty and keeps its capacity. Returns whether the I/O
-    /// thread was asked for, which ends a lease.
+    /// Swaps the contents with `contents`, which must be empty and keeps its capacity. Returns whether there was work
+    /// for the I/O thread, which ends a lease.
     pub(crate) fn take(&self, contents: &mut Contents) -> bool {
         let mut own = self.lock();
         let was_filled = self.filled.swap(false, Ordering::SeqCst);
@@ -130,7 +130,8 @@ impl Queue {
         was_filled
     }
 
-    /// Moves what was deferred into the empty `deferred`. Returns false instead if the I/O thread was asked for.
+    /// Moves the deferred submissions into the empty `deferred`. Returns false instead if there is work for the I/O
+    /// thread.
     pub(super) fn take_deferred(&self, deferred: &mut Contents) -> bool {
         let mut own = self.lock();
         let is_undisturbed = self.looks_empty() && self.is_held();
@@ -174,7 +175,7 @@ impl Queue {
         mem::replace(&mut own, Contents { closed: true, ..Contents::default() })
     }
 
-    /// How many operations wait.
+    /// The number of queued operations.
     pub(crate) fn submissions(&self) -> usize {
         self.lock().submissions.len()
     }

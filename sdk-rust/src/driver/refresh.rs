@@ -55,8 +55,8 @@ impl Driver {
         });
     }
 
-    /// Refreshes the layout at intervals, for a client that gets no replies. A client that can reach no node starts
-    /// over with its endpoints: the nodes that it knows may all have moved.
+    /// Refreshes the layout periodically, for a client that gets no replies. A client that can reach no node starts
+    /// over with its seed addresses, because all known nodes may have changed addresses.
     pub(super) async fn refresh_periodically(self: Rc<Self>) {
         let mut random = Random::from_system();
         loop {
@@ -98,7 +98,7 @@ impl Driver {
     async fn refresh(&self, link: LinkId) -> bool {
         let kv = {
             let connections = self.connections.borrow();
-            // The node that showed the newer layout may be gone; then another node will do.
+            // The node that reported the newer layout may be gone, in which case any other will do.
             connections.get(&link).or_else(|| connections.values().next()).map(|connection| connection.kv.clone())
         };
         let Some(kv) = kv else { return false };
@@ -138,7 +138,7 @@ impl Driver {
         is_newer
     }
 
-    /// Reserves the next refresh and returns the pause before it; `None` if there is one already.
+    /// Schedules the next refresh and returns the delay before it. Returns `None` if one is already scheduled.
     fn begin_refresh(&self) -> Option<Duration> {
         let mut state = self.shared.refresh.lock().unwrap_or_else(PoisonError::into_inner);
         let not_before = state.not_before.unwrap_or_else(Instant::now);

@@ -52,7 +52,7 @@ const PING_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// How many nodes are pinged in each check after one has failed, so that a few dead nodes cause no failover.
 const PINGS_MAX: usize = 5;
 
-/// The settings of failover.
+/// The failover settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Failover {
     /// The endpoints of each other region, in order of preference.
@@ -71,7 +71,7 @@ pub(crate) struct Region {
     is_closed: bool,
 }
 
-/// Where a client is.
+/// Tracks the client's current region.
 #[derive(Default)]
 pub(crate) struct Regions {
     state: Mutex<State>,
@@ -142,7 +142,7 @@ impl Regions {
         [&state.region.linked_rings[..], &state.former_rings].concat()
     }
 
-    /// A member of `ring` has answered a call.
+    /// Records that a member of `ring` has replied to a call.
     pub(super) fn note_reply(&self, ring: u128, header: &ReplyHeader) {
         self.has_answered.store(true, Relaxed);
         if header.region_term > self.term.load(Relaxed) {
@@ -164,7 +164,7 @@ impl Regions {
 }
 
 impl Config {
-    /// The settings with which to find the region at a position.
+    /// Returns the settings for discovering the region at this position.
     pub(super) fn of_region(&self, position: usize) -> Self {
         let endpoints = iter::once(&self.endpoints).chain(&self.failover.regions).nth(position);
         Self { endpoints: endpoints.cloned().unwrap_or_default(), ..self.clone() }
@@ -210,7 +210,7 @@ impl Shared {
     /// Finds the region for the first connection. If the client's own can't be reached or is closed, others are tried.
     pub(super) async fn find_first_region(&self) -> Result<(usize, DiscoveredCluster), Error> {
         let own = find_cluster(&self.config, None).await;
-        // Wrong credentials or endpoints must not be hidden.
+        // A failover must not mask wrong credentials or endpoints.
         let is_out = own.as_ref().map_or_else(Error::retryable, |found| found.region.is_closed);
         let other = if is_out { self.find_other_region(0).await } else { None };
         other.map_or_else(|| own.map(|found| (0, found)), Ok)
@@ -278,7 +278,7 @@ impl Shared {
 }
 
 impl Driver {
-    /// Starts the tasks that follow the regions, once the client is connected.
+    /// Starts the tasks that monitor the regions, once the client is connected.
     pub(super) fn follow_regions(self: &Rc<Self>) {
         spawn_local(Rc::clone(self).follow_term());
         if !self.shared.config.failover.regions.is_empty() {
@@ -377,7 +377,8 @@ impl Driver {
         pings.collect::<FuturesUnordered<_>>().any(async |ping| ping.is_ok()).await
     }
 
-    /// Random members. The first has the most recently used connection, if any, so that the others can become idle.
+    /// Samples random members. The first has the most recently used connection, if any, so that the other connections
+    /// can become idle.
     fn sample(&self, count: usize) -> Vec<NodeId> {
         let (engine, mut random) = (self.engine(), Random::from_system());
         let mut links: Vec<_> = engine.members().map(|(_, link, _)| link).collect();

@@ -68,7 +68,7 @@ pub(crate) struct Shared {
     /// When the cluster was last found too old to support increments: one entry for unbounded and one for bounded ones.
     lacked_increments_at: Mutex<[Option<Instant>; 2]>,
     layout: RwLock<Arc<Layout>>,
-    /// Addresses at which nodes answered, where the layout has others.
+    /// The addresses at which nodes responded, if they differ from those in the layout.
     observed_addresses: Mutex<HashMap<NodeId, String>>,
     /// Counts the published layouts, so that I/O threads notice a new one without taking the lock.
     layouts: AtomicU64,
@@ -83,7 +83,7 @@ pub(crate) struct Shared {
     pub(crate) subscribers: Subscribers,
     /// The queues of updates that wait for one another.
     pub(crate) update_queues: Arc<UpdateQueues>,
-    /// For reads that may be old; made with the first bucket that allows them.
+    /// The cache for bounded-staleness reads, created with the first bucket that enables them.
     recent_reads: OnceLock<RecentReads>,
     running: Mutex<Running>,
     /// Replaces the clock and the I/O threads in a simulator.
@@ -119,12 +119,12 @@ pub(crate) struct Config {
     /// The exporter of the client's own spans.
     #[cfg(feature = "traces")]
     pub(crate) traces_endpoint: Option<String>,
-    /// Sends them, once it is loaded.
+    /// Exports the spans, once it is loaded.
     pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
 }
 
 impl Config {
-    /// Reads the TLS files and starts the exporter of traces, unless that has been done.
+    /// Reads the TLS files and starts the trace exporter, unless that has already been done.
     pub(crate) fn load(&self) -> Result<(), Error> {
         self.credentials.load()?;
         #[cfg(feature = "traces")]
@@ -147,7 +147,7 @@ pub(crate) struct RefreshState {
     pub(crate) running: bool,
     /// When the next refresh may start.
     pub(crate) not_before: Option<Instant>,
-    /// How many refreshes in a row have brought no newer layout.
+    /// The number of consecutive refreshes that returned no newer layout.
     pub(crate) fruitless: u32,
 }
 
@@ -274,7 +274,7 @@ impl Shared {
         self.recent_reads.get().is_some()
     }
 
-    /// Cancels an operation without calling its completer, unless it has ended already.
+    /// Cancels an operation without calling its completer, unless it has already completed.
     pub(crate) fn cancel(&self, id: OpId) {
         if id.client == *self.client
             && let Some(sequence) = self.gate.cancel(id.sequence)
@@ -293,24 +293,24 @@ impl Shared {
         usize::from(store_key.0[15]) % self.queues.len()
     }
 
-    /// Operations that have not ended.
+    /// The number of pending operations.
     pub(crate) fn admitted(&self) -> usize {
         self.admitted.load(Ordering::Relaxed)
     }
 
-    /// `count` operations have ended.
+    /// Records that `count` operations have completed.
     pub(crate) fn release(&self, count: usize) {
         self.admitted.fetch_sub(count, Ordering::Relaxed);
     }
 
-    /// A node announced the longest value that it accepts.
+    /// Records the value size limit that a node has announced.
     pub(crate) fn saw_value_limit(&self, bytes: u32) {
         if bytes > 0 {
             self.value_bytes_max.fetch_min(bytes, Ordering::Relaxed);
         }
     }
 
-    /// The cluster is too old to apply increments, or at least those with bounds.
+    /// Records that the cluster is too old to support increments, or at least bounded ones.
     pub(crate) fn saw_no_increments(&self, has_bounds: bool) {
         self.lacked_increments_at()[usize::from(has_bounds)..].fill(Some(Instant::now()));
     }
@@ -337,17 +337,17 @@ impl Shared {
         self.layouts.load(Ordering::Acquire)
     }
 
-    /// Records the addresses at which nodes answered, where the layout has others.
+    /// Records the addresses at which nodes responded, if they differ from those in the layout.
     pub(crate) fn record_addresses(&self, addresses: Vec<(NodeId, String)>) {
         self.observed_addresses.lock().unwrap_or_else(PoisonError::into_inner).extend(addresses);
     }
 
-    /// The address at which a node answered, if the layout has another.
+    /// Returns the address at which a node responded, if it differs from those in the layout.
     pub(crate) fn observed_address(&self, node: NodeId) -> Option<String> {
         self.observed_addresses.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
-    /// Publishes a layout, if it is of this cluster and newer than the published one.
+    /// Publishes a layout if it belongs to this cluster and is newer than the current one.
     pub(crate) fn publish(&self, layout: Layout) -> bool {
         let mut current = self.layout.write().unwrap_or_else(PoisonError::into_inner);
         let newer = (layout.generation, layout.epoch) > (current.generation, current.epoch);
@@ -360,7 +360,7 @@ impl Shared {
         true
     }
 
-    /// Replaces the layout with the first of a ring. [`Shared::announce_layout`] must follow.
+    /// Replaces the layout with the first one received from a ring. Must be followed by [`Shared::announce_layout`].
     pub(super) fn adopt(&self, layout: Layout) {
         *self.layout.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(layout);
         // Operations that are submitted from now on must not go to the former ring.
@@ -380,7 +380,7 @@ impl Shared {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Accepts no more operations. The I/O threads end when those they have taken have ended.
+    /// Stops accepting operations. The I/O threads exit once the accepted ones have completed.
     pub(crate) fn close(&self) {
         if self.gate.close() {
             self.close_now();
@@ -393,14 +393,14 @@ impl Shared {
         self.queues.iter().for_each(Queue::wake);
     }
 
-    /// Resolves when every I/O thread has ended.
+    /// Resolves when every I/O thread has exited.
     pub(crate) fn ended(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.when_ended(move || _ = sender.send(()));
         receiver
     }
 
-    /// Calls `then` when every I/O thread has ended: on the last of them, or at once if that has happened already.
+    /// Calls `then` when every I/O thread has exited: on the last of them, or immediately if all already have.
     pub(crate) fn when_ended(&self, then: impl FnOnce() + Send + 'static) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         if running.threads > 0 {
@@ -410,7 +410,7 @@ impl Shared {
         then();
     }
 
-    /// An I/O thread has ended.
+    /// Records that an I/O thread has exited.
     pub(crate) fn thread_ended(&self) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.threads -= 1;
@@ -425,7 +425,7 @@ impl Shared {
 }
 
 fn client_id() -> u64 {
-    // The keys of a hash table are the standard library's own source of randomness.
+    // Fall back to the standard library's own source of randomness, its hash map seeds.
     getrandom::u64().unwrap_or_else(|_| RandomState::new().hash_one((std::process::id(), Instant::now())))
 }
 

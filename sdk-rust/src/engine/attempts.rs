@@ -72,7 +72,7 @@ impl Bypass {
 }
 
 impl Engine {
-    /// Gives limits to the writes of a call that takes `transfer` to send, and times out after `budget`.
+    /// Assigns timestamp limits to the writes of a call that takes `transfer` to send, and times out after `budget`.
     pub(super) fn set_limits(
         &mut self,
         now: Instant,
@@ -127,7 +127,8 @@ impl Engine {
         waits
     }
 
-    /// An attempt was acknowledged too late to count. The following ones get the time that it needed, and as much again.
+    /// Extends the timeout after an attempt was acknowledged too late to count. Later attempts get twice the time that
+    /// it took.
     pub(super) fn extend_timeout(&mut self, now: Instant, sent_at: Instant, ticket: OperationTicket) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.timeout_min = 2 * now.saturating_duration_since(sent_at);
@@ -147,7 +148,7 @@ impl Engine {
         }
     }
 
-    /// Notes whether the first owner of a key has taken part in a successful write.
+    /// Records whether a key's first owner took part in a successful write.
     pub(super) fn note_receipt(&mut self, now: Instant, ticket: OperationTicket, receipt: &Receipt) {
         let Some(entry) = self.table.get(ticket).filter(|entry| entry.limits.has_limit() && entry.is_plain()) else {
             return;
@@ -162,7 +163,7 @@ impl Engine {
         }
     }
 
-    /// Whether a write that no node has failed yet could go to a majority of its owners without this one.
+    /// Whether a write that has not failed on any node yet could reach a majority of its owners without this node.
     fn has_alternative(&self, ticket: OperationTicket, link: LinkId) -> bool {
         let (layout, replicas) = (&self.layout, usize::from(self.layout.replicas));
         // Without fallbacks, a node that is cut off fails the write anyway.

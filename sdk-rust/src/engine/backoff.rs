@@ -79,7 +79,7 @@ impl Engine {
         self.note(due);
     }
 
-    /// Pauses an operation until the budget can pay for its next attempt.
+    /// Delays an operation until the retry budget covers its next attempt.
     pub(super) fn wait_for_budget(&mut self, now: Instant, ticket: OperationTicket, cost: u32) {
         if let Some(entry) = self.table.get_mut(ticket) {
             entry.owes = cost;
@@ -87,7 +87,7 @@ impl Engine {
         self.pause(now, ticket, None);
     }
 
-    /// The pause of an operation has ended.
+    /// Resumes an operation after its backoff.
     pub(super) fn resume(&mut self, now: Instant, ticket: OperationTicket, prefer: Option<LinkId>) {
         let owes = self.table.get_mut(ticket).map_or(0, |entry| std::mem::take(&mut entry.owes));
         if owes > 0 && !self.pay(now, ticket, owes) {

@@ -87,7 +87,7 @@ impl Engine {
         }
     }
 
-    /// An attempt failed. An error from an earlier attempt only indicates whether that attempt may have stored
+    /// Handles a failed attempt. An error from an earlier attempt only indicates whether that attempt may have stored
     /// something.
     pub(super) fn attempt_failed(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
@@ -137,7 +137,7 @@ impl Engine {
             NextStep::Alone if self.table.get(ticket).is_some_and(|entry| !entry.alone) => {
                 self.again(now, ticket, failed_at, |entry| entry.alone = true);
             }
-            // Nodes batch the reads of all their clients, so it can be omitted although it was alone.
+            // Nodes batch the reads of all their clients, so a reply can be omitted even if its read was sent alone.
             NextStep::Alone if has_attempts => self.pause(now, ticket, failed_at),
             NextStep::Other { cost: 0 } => self.elsewhere(now, ticket, failed_at),
             NextStep::Same { cost } | NextStep::Other { cost } => {
@@ -179,8 +179,8 @@ impl Engine {
         let carrier = if let Turn::Rider { carrier, .. } = own.turn { self.table.get(carrier) } else { None };
         let entry = carrier.unwrap_or(own);
         let sent_and_open = matches!(entry.stage, Stage::Sent { .. });
-        // Released programs expect every write to a hung node to time out in doubt. So a write that has spent its time
-        // behind another call's attempt reports that attempt, as a rider does.
+        // Released programs expect every write to a hung node to time out in doubt. So a write that timed out while
+        // queued behind another call's attempt reports that attempt, as a rider does.
         let was_held_up = out_of_time && own.has_queued && entry.sent == 0 && entry.last_error.is_none();
         let shares_attempt = was_held_up && own.submission.operation.action.is_write();
         let maybe_applied =
@@ -190,13 +190,11 @@ impl Engine {
         let elapsed = now.saturating_duration_since(own.submission.started);
         let error = match &entry.last_error {
             Some(AttemptError::Refused(failure)) if !sent_and_open => Error::from_failure(failure.clone()),
-            // An earlier answer of a node explains more than that the last one had no time left or can't be reached any
-            // more.
+            // An earlier error from a node is more informative than the last node's timeout or connection failure.
             _ if out_of_time && entry.refusal.is_some() => {
                 Error::from_failure(entry.refusal.as_deref().cloned().unwrap_or_else(misunderstood))
             }
-            // It waited for its turn on a connection that is open or being opened: that is overload, not an unreachable
-            // node.
+            // It was queued on a connection that is open or opening, which indicates overload, not an unreachable node.
             Some(AttemptError::NotSent)
                 if entry.sent == 0 && entry.last.is_some_and(|link| self.links[link.0].is_sound()) =>
             {
@@ -233,7 +231,7 @@ impl Engine {
         self.complete(now, ticket, Err(error));
     }
 
-    /// A link is down: its calls are lost, and the operations that waited on it go to other nodes.
+    /// Handles a link that went down: its calls are lost, and its queued operations are rerouted to other nodes.
     pub(super) fn link_lost(&mut self, now: Instant, link: LinkId, why: &AttemptError) {
         self.counts.disconnects += 1;
         let mut calls: Vec<u64> = self.calls.iter().filter(|(_, call)| call.link == link).map(|(id, _)| *id).collect();
@@ -242,7 +240,7 @@ impl Engine {
         self.reroute_gathered(now, link);
     }
 
-    /// Routes the operations that wait on a link to other nodes.
+    /// Reroutes the operations queued on a link to other nodes.
     pub(super) fn reroute_gathered(&mut self, now: Instant, link: LinkId) {
         self.end_silence(now, link, None);
         for ticket in self.links[link.0].queues.take_gathered() {
@@ -265,7 +263,7 @@ impl Engine {
             _ if entry.has_superseded(ticket) => self.extend_timeout(now, sent_at, ticket),
             _ => {
                 self.budget.refund(entry.paid);
-                // A lock's token may be far ahead of the time.
+                // A lock's fencing token may be far ahead of the current time.
                 if !matches!(entry.submission.operation.action, Action::PutIfAbsent { waiter: Some(_), .. }) {
                     self.seen_clocks.observe(&entry.submission.operation.address, &reply.outcome, &self.layout);
                 }
@@ -280,7 +278,7 @@ impl Engine {
         self.start_waiting(now);
     }
 
-    /// Ends an operation with its result.
+    /// Completes an operation with its result.
     pub(super) fn deliver(&mut self, ticket: OperationTicket, result: Result<Reply, Error>) {
         let Some(entry) = self.remove(ticket, result.is_ok()) else { return };
         if let Turn::Carrier { riders, .. } = &entry.turn {
@@ -344,7 +342,7 @@ impl Engine {
         let node: Option<NodeIndex> = failed_at.and_then(|link| self.links[link.0].member);
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.tried.extend(node);
-        // Once all nodes were asked, there is no hurry: one after the other, with growing pauses.
+        // Once all nodes have been tried, retry them one at a time with increasing backoff.
         let were_all_asked = entry.pauses > entry.repeats || entry.sent >= retry::ATTEMPTS_AT_ONCE;
         if were_all_asked && !matches!(entry.last_error, Some(AttemptError::NotSent)) {
             self.pause(now, ticket, None);
@@ -363,7 +361,7 @@ impl Engine {
         }
     }
 
-    /// Avoids a node that is overloaded or drains for a while, for all operations.
+    /// Makes all operations temporarily avoid a node that is overloaded or draining.
     fn leave_alone(&mut self, now: Instant, ticket: OperationTicket, link: Option<LinkId>) {
         let Some((link, entry)) = link.zip(self.table.get(ticket)) else { return };
         let pause = match &entry.last_error {
@@ -409,7 +407,7 @@ impl Engine {
     }
 }
 
-/// Whether a reply is of the kind that was asked for.
+/// Whether a reply's type matches the request.
 fn answers(entry: &Entry, reply: &Reply) -> bool {
     let is_stored = matches!(reply.outcome, Outcome::Stored { .. });
     let is_expected = match entry.submission.operation.action {
@@ -420,7 +418,7 @@ fn answers(entry: &Entry, reply: &Reply) -> bool {
     is_expected || matches!(reply.outcome, Outcome::Failed(_))
 }
 
-/// Whether the values are those that were written, by the checksums that the writers made.
+/// Whether the values match the checksums that their writers computed.
 fn has_sound_values(entry: &Entry, reply: &Reply) -> bool {
     let Action::Get { without_values: false } = entry.submission.operation.action else { return true };
     match &reply.outcome {

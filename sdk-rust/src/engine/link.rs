@@ -73,11 +73,11 @@ pub(crate) struct Link {
     pub(super) clock: (Instant, u64),
     pub(super) silence: Silence,
     pub(super) dirty: bool,
-    /// The connection leads to an address that the node has given up: it is replaced as soon as no call is in flight on
+    /// The connection uses an address that the node no longer has. It is replaced as soon as no call is in flight on
     /// it.
     pub(super) is_outdated: bool,
     breaker: Breaker,
-    /// From which the breaker's ticks are counted.
+    /// The origin of the circuit breaker's ticks.
     created: Instant,
 }
 
@@ -121,7 +121,7 @@ impl Link {
         matches!(self.state, LinkState::Down { .. })
     }
 
-    /// Whether the link was not found down.
+    /// Whether the link has not been marked down.
     pub(super) fn is_sound(&self) -> bool {
         match self.state {
             LinkState::Idle | LinkState::Up | LinkState::Connecting { down: false } => true,
@@ -134,7 +134,7 @@ impl Link {
         self.is_sound() && !self.is_outdated && self.avoid_until.is_none_or(|until| now >= until)
     }
 
-    /// Whether an operation that was just put here needs a connection to be opened.
+    /// Whether a newly queued operation needs a connection to be opened.
     pub(super) fn needs_connection(&self) -> bool {
         match self.state {
             LinkState::Idle | LinkState::Down { .. } => true,
@@ -152,8 +152,7 @@ impl Link {
         match &mut self.state {
             LinkState::Idle => {}
             LinkState::Down { until } => *until = now,
-            // A connection that is being opened may lead to the old address. If it opens, it is the node's all the
-            // same.
+            // A connection that is being opened may use the old address. If it succeeds, it still leads to this node.
             LinkState::Connecting { .. } | LinkState::Up => self.is_outdated = true,
         }
     }
@@ -177,7 +176,7 @@ impl Link {
         self.breaker.connected(self.tick(now));
     }
 
-    /// The connection was lost, could not be opened, or was given up. Returns when the node is tried again.
+    /// Records that the connection was lost, could not be opened, or was abandoned. Returns when to reconnect.
     pub(super) fn disconnected(&mut self, now: Instant, reason: DisconnectReason, random: &mut Random) -> Instant {
         let until = now + self.breaker.reconnect_pause(reason, random.next());
         self.queues.reset(now);
@@ -185,7 +184,7 @@ impl Link {
         until
     }
 
-    /// A call has ended, with or without a reply.
+    /// Records that a call has finished, with or without a reply.
     pub(super) fn call_ended(&mut self, call: &Call) {
         let queue = &mut self.queues[call.traffic];
         queue.calls = queue.calls.saturating_sub(1);
@@ -195,12 +194,12 @@ impl Link {
 
     pub(super) fn call_answered(&mut self, now: Instant, traffic: Traffic) {
         self.queues[traffic].last_answered = now;
-        // A late answer counts like one in time: the client's calls may wait for several nodes.
+        // A late reply counts like a timely one, because the client's calls may wait for several nodes.
         self.breaker.call_answered(self.tick(now), false, traffic.kind() == Kind::Write);
     }
 
-    /// A call was not answered in time. Returns whether that opens the breaker. Only an answered write makes up for an
-    /// overdue one, unless that was waiting for another region.
+    /// Records that a call is overdue, and returns whether that opens the circuit breaker. Only a reply to a write
+    /// offsets an overdue write, unless that write was waiting for another region.
     pub(super) fn call_overdue(&mut self, now: Instant, traffic: Traffic) -> bool {
         self.breaker.call_overdue(self.tick(now), traffic == Traffic::Writes);
         self.breaker.is_open()

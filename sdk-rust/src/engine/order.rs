@@ -88,7 +88,7 @@ impl Engine {
         may_start
     }
 
-    /// Calls that held these keys have ended.
+    /// Releases keys whose multi-step calls have completed.
     pub(crate) fn release_keys(&mut self, now: Instant, keys: &mut Vec<StoreKey>) {
         if !keys.is_empty() {
             self.queues.ready.append(keys);
@@ -96,7 +96,7 @@ impl Engine {
         }
     }
 
-    /// Moves the operations whose predecessors have ended to the backlog.
+    /// Moves the operations whose predecessors have completed to the backlog.
     pub(super) fn advance_queues(&mut self, now: Instant) {
         while let Some(key) = self.queues.ready.pop() {
             let Some(mut queue) = self.queues.by_key.remove(&key) else { continue };
@@ -160,7 +160,7 @@ impl KeyQueues {
         !self.ready.is_empty()
     }
 
-    /// An operation leaves its place, because it has ended or is stored.
+    /// Removes an operation from its key's queue, because it has completed or has been stored.
     pub(super) fn leave(&mut self, entry: &Entry, maybe_applied: bool) {
         match entry.place {
             Place::None | Place::Stored(_) => {}

@@ -110,7 +110,7 @@ impl Engine {
         self.missed_deadline.is_some_and(|at| now <= at + self.attempt_timeout())
     }
 
-    /// Whether an operation has a quarter of its time left, or enough for a whole attempt.
+    /// Whether an operation has a quarter of its timeout left, or enough time for a whole attempt.
     pub(super) fn is_fresh(&self, now: Instant, ticket: Option<&OperationTicket>) -> bool {
         ticket.and_then(|ticket| self.table.get(*ticket)).is_some_and(|Entry { submission, .. }| {
             let quarter = submission.deadline.saturating_duration_since(submission.started) / 4;

@@ -171,7 +171,7 @@ impl Engine {
             || bug::is_on(Bug::PipelineNotVerified)
     }
 
-    /// The put gets a new id, or nodes would take it for a retry of the overwritten one.
+    /// The put gets a new ID, or nodes would mistake it for a retry of the overwritten one.
     fn write_again(&mut self, queue: &mut KeyQueue, index: usize) {
         let ticket = queue.pipeline[index];
         let Some(entry) = self.table.get_mut(ticket) else { return };

@@ -74,12 +74,12 @@ impl Traffic {
         matches!(self, Self::RemoteReads | Self::RemoteWrites)
     }
 
-    /// Its share of the calls that a node accepts. The shares add up to one, so no queue takes another's calls.
+    /// This queue's share of the calls that a node accepts. The shares add up to one, so no queue starves another.
     pub(super) fn calls_max(self, accepted: u32) -> u32 {
         accepted.min(CALLS_MAX).div_ceil(if self.is_remote() { 8 } else { 4 })
     }
 
-    /// For how long after a call the next one waits for a fuller batch.
+    /// How long after a call the next one waits for a fuller batch.
     pub(super) fn gather_max(self) -> Duration {
         match self {
             Self::Reads | Self::AtomicReads => GATHER_READS_MAX,
@@ -120,7 +120,7 @@ impl SendQueues {
         self.iter().map(|queue| queue.large_bytes).sum()
     }
 
-    /// The connection has opened or closed.
+    /// Resets the queues when the connection opens or closes.
     pub(super) fn reset(&mut self, now: Instant) {
         for queue in &mut self.0 {
             (queue.calls, queue.large_bytes, queue.last_answered) = (0, 0, now);

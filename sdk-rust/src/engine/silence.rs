@@ -73,13 +73,13 @@ impl Engine {
         self.check_at(link, due + transfer_time(large_bytes));
     }
 
-    /// A node has responded, or its connection has opened or failed.
+    /// Clears a node's silent state, because it has responded or its connection has opened or failed.
     pub(super) fn end_silence(&mut self, now: Instant, id: LinkId, took: Option<Duration>) {
         let link = &mut self.links[id.0];
-        // The handshake is the first measure of the distance.
+        // The handshake gives the first estimate of the round-trip time.
         let handshake = link.silence.dialed.filter(|_| link.is_up()).map(|at| now.saturating_duration_since(at) / 2);
         if link.silence.avoided_by > AvoidedBy::Nothing {
-            // Operations that wait at other silent nodes can come here now.
+            // Operations queued for other silent nodes can now be rerouted to this one.
             self.next_silence_check = Some(now);
         }
         link.silence = Silence { times: link.silence.times, ..Silence::default() };
@@ -90,7 +90,7 @@ impl Engine {
         }
     }
 
-    /// A node has answered [`Effect::Ping`].
+    /// Records a node's response to [`Effect::Ping`].
     pub(crate) fn ponged(&mut self, link: LinkId) {
         let silence = &mut self.links[link.0].silence;
         (silence.is_pinged, silence.avoided_by) = (false, silence.avoided_by.min(AvoidedBy::Reads));
@@ -114,7 +114,7 @@ impl Engine {
         }
     }
 
-    /// Where an operation goes instead of `link`, if that is silent and another node can serve it.
+    /// Returns the link to use instead of `link`, if that is silent and another node can serve the operation.
     pub(super) fn detour(&mut self, ticket: OperationTicket, link: LinkId) -> Option<LinkId> {
         let (target, entry) = (&self.links[link.0], self.table.get(ticket)?);
         let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::NewWrites };
@@ -164,7 +164,7 @@ impl Engine {
         self.check_at(id, now + wait);
     }
 
-    /// Sends a silent node's operations elsewhere. Those that it may have received count against the hedge budget.
+    /// Reroutes a silent node's operations. Those that it may have received count against the hedge budget.
     fn move_operations(&mut self, now: Instant, from: LinkId) {
         let retries_writes = self.links[from.0].silence.avoided_by == AvoidedBy::Everything
             && self.settings.attempts_max.is_none()
@@ -173,7 +173,7 @@ impl Engine {
             Stage::Gathered { link } if link == from => Some((ticket, false)),
             Stage::Sent { link, .. } if link == from && entry.kind == Kind::Read && !self.is_remote(entry) => {
                 let has_attempts = self.settings.attempts_max.is_none_or(|most| entry.sent < most);
-                // A settling read proposes, so its hedge would compete with it.
+                // A settling read makes a Paxos proposal, so its hedge would compete with it.
                 let is_settling = entry.submission.operation.consistency.is_settling();
                 (has_attempts && !is_settling && entry.hedges < HEDGES_MAX).then_some((ticket, true))
             }

@@ -37,7 +37,7 @@ pub(super) struct Stamps {
     busy: HashMap<StoreKey, Vec<bool>>,
 }
 
-/// The lane of a write, from its first attempt to its end.
+/// The lane of a write, from its first attempt until it completes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lane {
     index: usize,
@@ -81,7 +81,7 @@ impl Stamps {
         let time =
             self.origin.1.saturating_add(clock(now.saturating_duration_since(self.origin.0) + lead)).max(STAMP_MIN);
         if self.last > time.saturating_add(BEHIND_MAX) {
-            // The stamps of a lane must rise.
+            // The stamps of a lane must increase.
             (self.first_lane, self.last) = (None, 0);
         }
         self.last = time.max(self.last.saturating_add(1));
@@ -93,7 +93,7 @@ impl Stamps {
         OpId::stamped(first.wrapping_add(lane.index as u64), self.last)
     }
 
-    /// A node has refused the stamp of a write.
+    /// Corrects the clock after a node has rejected a write's stamp.
     pub(super) fn correct(&mut self, lane: &mut Lane, stale: StaleStamp, now: Instant) {
         self.origin = (now, stale.now);
         self.lead = (now.saturating_duration_since(lane.stamped_at).min(LEAD_MAX), now + LEAD_FOR);
@@ -101,7 +101,7 @@ impl Stamps {
     }
 }
 
-/// A time as a clock, whose counter is the fraction of the millisecond.
+/// Converts a time into a hybrid logical clock timestamp, whose counter is the fraction of the millisecond.
 fn clock(time: Duration) -> u64 {
     u64::try_from(time.as_nanos() * u128::from(hlc::clock_of(1)) / 1_000_000).unwrap_or(u64::MAX)
 }

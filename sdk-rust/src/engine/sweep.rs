@@ -80,7 +80,7 @@ impl Engine {
         earliest.into_iter().for_each(|at| self.note(at));
     }
 
-    /// A connection was opened and its handshake completed, at `wall_ms` by the node's clock.
+    /// Handles a connection that has completed its handshake, at `wall_ms` by the node's clock.
     pub(crate) fn connected(&mut self, now: Instant, link: LinkId, limits: &NodeLimits, wall_ms: u64) {
         self.links[link.0].clock = (now, wall_ms);
         self.links[link.0].connected(now, limits.calls_in_flight_max);
@@ -119,7 +119,7 @@ impl Engine {
         problem.clone_into(&mut self.links[link.0].problem);
     }
 
-    /// A connection could not be opened.
+    /// Handles a failure to connect.
     pub(crate) fn unreachable(&mut self, now: Instant, link: LinkId) {
         self.notify_health(link, false);
         let until = self.links[link.0].disconnected(now, DisconnectReason::Refused, &mut self.random);
@@ -128,7 +128,7 @@ impl Engine {
         self.reroute_gathered(now, link);
     }
 
-    /// A connection was lost.
+    /// Handles a lost connection.
     pub(crate) fn disconnected(&mut self, now: Instant, link: LinkId) {
         if !self.links[link.0].is_up() {
             return;
@@ -140,7 +140,7 @@ impl Engine {
         self.link_lost(now, link, &AttemptError::ConnectionLost);
     }
 
-    /// Follows another layout. Links belong to nodes, not to node indexes or addresses, and are kept.
+    /// Switches to another layout. Links belong to nodes, not to node indexes or addresses, so they are kept.
     pub(crate) fn set_layout(&mut self, layout: Arc<Layout>, now: Instant) {
         let before: Vec<LinkId> = std::mem::take(&mut self.of_member);
         let health = std::mem::take(&mut self.health);
@@ -185,7 +185,7 @@ impl Engine {
         }
     }
 
-    /// Counts a call that has timed out, once, and opens the link's breaker if it was one too many.
+    /// Counts a timed-out call, once, and opens the link's circuit breaker if that reaches its threshold.
     fn call_is_late(&mut self, now: Instant, stage: Stage) {
         let Stage::Sent { link, call } = stage else { return };
         let Some(call) = self.calls.get_mut(&call) else { return };

@@ -68,7 +68,7 @@ pub(crate) struct Entry {
     /// Retry budget tokens: those charged for the last retry, and those still to be charged for the next.
     pub(super) paid: u32,
     pub(super) owes: u32,
-    /// The nodes that answered with an error or not at all, each once.
+    /// The distinct nodes that returned an error or did not respond.
     pub(super) asked: Vec<LinkId>,
     /// Those that answered `storage_full`.
     pub(super) full: Vec<LinkId>,
@@ -80,15 +80,15 @@ pub(crate) struct Entry {
     pub(super) has_moved: bool,
     /// Whether it must be sent in a call of its own, because its reply did not fit into a batch.
     pub(super) alone: bool,
-    /// The nodes that have failed it.
+    /// The nodes on which it has failed.
     pub(super) tried: Vec<NodeIndex>,
-    /// The link it was last put on.
+    /// The link on which it was last queued.
     pub(super) last: Option<LinkId>,
-    /// The link to use after a pause.
+    /// The link to use after a backoff.
     pub(super) prefer: Option<LinkId>,
     /// The last error.
     pub(super) last_error: Option<AttemptError>,
-    /// Of a write in a strong bucket, from its first attempt on.
+    /// The lane of a write in a strong bucket, from its first attempt on.
     pub(super) lane: Option<Lane>,
     pub(super) turn: Turn,
     pub(super) order: Order,
@@ -101,11 +101,12 @@ pub(crate) struct Entry {
     pub(super) is_rewritten: bool,
     /// Whether gets depend on this pipelined put, which then continues even if it is canceled.
     pub(super) answers_gets: bool,
-    /// Of a write outside strong buckets: the source of its limits, those that were sent last, and the `attempt` that had them.
+    /// For a write outside strong buckets: the source of its timestamp limits, the limits that were last sent, and the
+    /// `attempt` that carried them.
     pub(super) attempts: Attempts,
     pub(super) limits: Attempt,
     pub(super) limited: u32,
-    /// The least timeout of its next attempt.
+    /// The minimum timeout of its next attempt.
     pub(super) timeout_min: Duration,
 }
 
@@ -162,7 +163,7 @@ impl Entry {
 }
 
 impl Entry {
-    /// Notes whether an attempt that has failed may have stored something.
+    /// Records whether a failed attempt may have stored something.
     pub(super) fn note_doubt(&mut self, error: &AttemptError) {
         match error {
             // A strong bucket remembers what it has executed, and reports if it may have forgotten it. Another attempt
@@ -184,12 +185,12 @@ impl Entry {
             && str::from_utf8(&self.submission.operation.address.bucket).is_ok_and(|name| layout.is_strong(name))
     }
 
-    /// The lane of a write in a strong bucket; taken if it has none yet.
+    /// Returns the lane of a write in a strong bucket, and allocates one if it has none yet.
     pub(super) fn lane(&mut self, stamps: &mut Stamps, now: Instant) -> &mut Lane {
         self.lane.get_or_insert_with(|| stamps.take_lane(self.submission.operation.address.store_key, now))
     }
 
-    /// Gives a write a new id. No attempt with the one before may have been applied.
+    /// Gives a write a new ID. Call this only if no attempt with the previous ID can have been applied.
     pub(super) fn stamp(&mut self, stamps: &mut Stamps, now: Instant, random: &mut Random) {
         let lane = self.lane(stamps, now);
         let stamped = stamps.next(lane, now, random);
@@ -259,7 +260,8 @@ impl Table {
         })
     }
 
-    /// In a new layout every node may be tried again, and an index that was freed may be that of another node.
+    /// Clears the lists of tried nodes. In a new layout every node may be tried again, and a freed index may belong to
+    /// another node.
     pub(super) fn forget_tried(&mut self) {
         self.entries_mut().for_each(|entry| entry.tried.clear());
     }

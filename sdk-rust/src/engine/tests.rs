@@ -346,7 +346,7 @@ fn a_failure_that_comes_while_the_retry_pauses_is_only_noted() {
     let mut bench = Bench::new(1, 1024);
     bench.put("k", 1600);
     bench.pass(500);
-    // The attempt timed out and the next one pauses; then the late answer arrives.
+    // The attempt has timed out and the retry is backing off. Then the late reply arrives.
     assert_eq!(bench.sent.len(), 1);
     let retries = bench.engine.counts.retries;
     let failure = Failure { maybe_applied: true, ..Failure::new(ErrorCode::InvalidRequest, "no") };
@@ -366,7 +366,7 @@ fn what_waited_too_long_for_a_connection_is_not_sent_when_it_comes() {
     bench.pass(501);
     assert_eq!(bench.connects.len(), 2, "it waits for the other node now");
     bench.pass(501);
-    // Both nodes have been tried, so it pauses. The connections open late.
+    // Both nodes have been tried, so it backs off. The connections open late.
     let limits = NodeLimits { calls_in_flight_max: 256, ..NodeLimits::default() };
     for link in bench.connects.clone() {
         bench.engine.connected(bench.now, link, &limits, 0);
@@ -462,8 +462,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// Whatever happens, every operation that was not cancelled ends exactly once and by its deadline, no write is sent
-    /// with two ids, and no state is left behind.
+    /// In any history, every operation that was not cancelled completes exactly once and by its deadline, no write is
+    /// sent with two IDs, and no state leaks.
     #[test]
     fn every_operation_ends_once_and_in_time(events in proptest::collection::vec(event(), 1..120)) {
         let mut bench = Bench::new(3, 8);

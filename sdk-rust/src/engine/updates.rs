@@ -72,7 +72,7 @@ pub(super) enum Turn {
     },
 }
 
-/// What a carrier does for its riders.
+/// The combined changes that a carrier applies on behalf of its riders.
 #[derive(Default)]
 struct Combined {
     changes: Vec<u8>,
@@ -106,7 +106,8 @@ impl Entry {
 }
 
 impl Engine {
-    /// Queues an update behind those of its key. Returns whether it can start instead, as other operations can.
+    /// Queues an update behind the others on its key. Returns true if it can start immediately instead, as other
+    /// operations always can.
     pub(super) fn take_turn(&mut self, ticket: OperationTicket) -> bool {
         let takes_turns = |entry: &&Entry| {
             entry.submission.operation.action.is_update()
@@ -123,7 +124,7 @@ impl Engine {
         true
     }
 
-    /// An entry was removed. `is_in_doubt` if one of its attempts had an unknown outcome.
+    /// Handles the removal of an entry. `is_in_doubt` is true if one of its attempts had an unknown outcome.
     pub(super) fn end_turn(&mut self, entry: &Entry, is_in_doubt: bool) {
         let Operation { address, action, .. } = &entry.submission.operation;
         match entry.turn {
@@ -146,7 +147,7 @@ impl Engine {
         }
     }
 
-    /// Gives the riders of a carrier that has ended its result.
+    /// Delivers a completed carrier's result to its riders.
     pub(super) fn end_ride(&mut self, carrier: &Entry, riders: &[OperationTicket], result: &Result<Reply, Error>) {
         let is_refusal =
             |error: &Error| matches!(error, Error::InvalidRequest(_) | Error::TooLarge(_) | Error::Conflict(_));
@@ -158,7 +159,7 @@ impl Engine {
             }
             return;
         }
-        // One rider may be the reason, so each gets an attempt of its own.
+        // A single rider may have caused the error, so each is retried separately.
         let waiting = self.updates.waiting.entry(carrier.submission.operation.address.store_key).or_default();
         for &ticket in riders.iter().rev() {
             if let Some(rider) = self.table.get_mut(ticket) {
@@ -168,7 +169,8 @@ impl Engine {
         }
     }
 
-    /// If its bounds have refused an increment, so they have the equal ones that were waiting behind it when it was sent.
+    /// If an increment was rejected for violating its bounds, also rejects the identical increments that were queued
+    /// behind it when it was sent.
     pub(super) fn share_refusal(&mut self, refused: &Entry, error: &Error) {
         let (Turn::Own, Some(lane), Error::Conflict(_), false) =
             (&refused.turn, refused.lane, error, error.maybe_applied())
@@ -259,7 +261,7 @@ impl Engine {
 }
 
 impl Combined {
-    /// Adds an entry to the `count` that begin with `first`, if one operation can stand for all.
+    /// Adds an entry to the `count` entries that start with `first`, if all can be combined into one operation.
     fn add(&mut self, first: Option<&Entry>, entry: &Entry, count: usize) -> bool {
         let value = entry.submission.operation.action.payload();
         let has_same_effect = match (&entry.submission.operation.action, &entry.order) {

@@ -84,12 +84,12 @@ async fn round<'r>(
     let owners = owners.filter_map(|owner| layout.member(owner));
     let mut read = RangeRead::new(owners, reading.required(), |owner| !driver.is_usable(owner.id))
         .without(|owner| owner.state == MemberState::Lost);
-    // Where fewer lists may do, the wait for the others must leave time to read the items.
+    // At a level that accepts fewer listings, the wait for the others must leave time to read the items.
     let left = deadline.saturating_duration_since(Instant::now());
     let until = if reading.required() == Required::Available { deadline - left / 2 } else { deadline };
     let detail = Cell::new(query.detail);
     let ask = async |owner: &'r Member| {
-        // The first owner sends the results.
+        // Only the first owner is asked for the items' results.
         let query = Query { detail: detail.take(), ..query.clone() };
         let budget = until.saturating_duration_since(Instant::now());
         (owner, driver.list(owner.id, layout.epoch, &query, budget).await.and_then(|list| checked(&query, list)))

@@ -20,7 +20,7 @@ const TTL_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The last write that took or renewed a lock.
+/// The last write that acquired or renewed a lock.
 pub(super) struct Grant {
     /// The write's result, which always has a causal context.
     pub(super) stored: Stored,
@@ -34,7 +34,7 @@ pub(super) fn ttl_of(entry: &PutEntry) -> Result<Duration, Error> {
     ttl.ok_or_else(|| Error::invalid("a lock's TTL must be at least one millisecond; nothing was locked"))
 }
 
-/// Tries to take a lock until `until`, and starts no attempt once `is_wanted` is false.
+/// Tries to acquire a lock until `until`, and starts no attempt once `is_wanted` is false.
 ///
 /// Give the bucket a timeout that outlasts the wait. An attempt then remains a single operation throughout an outage,
 /// and nodes recognise its retries. A second operation would conflict with the first if that was applied but its reply
@@ -53,7 +53,7 @@ pub(super) async fn acquire(
         let put = bucket.put_in_turn(entry.clone(), waiter, at - began, until.saturating_duration_since(at)).await;
         let named_pause = put.as_ref().err().map(Error::retry_after).filter(|pause| !pause.is_zero());
         let granted = match put.and_then(still_current) {
-            // After a slow attempt, little or nothing may be left of the time to live.
+            // After a slow attempt, little or none of the TTL may be left.
             Ok(stored) if at.elapsed() > ttl / RENEWALS_PER_TTL && is_wanted.get() => {
                 refresh(bucket, entry, Grant { stored, at }).await
             }
@@ -76,13 +76,14 @@ pub(super) async fn acquire(
     Err(Error::closed())
 }
 
-/// Writes an entry again under its context. It is one operation until `until`, so that a retry is no conflict.
+/// Rewrites an entry with its context. It remains a single operation until `until`, so that a retry does not conflict
+/// with an earlier attempt.
 pub(super) async fn renew(bucket: &Bucket, entry: PutEntry, until: Instant) -> Result<Stored, Error> {
     let reply = bucket.execute(bucket.put_operation(entry)?, until).await?;
     still_current(Stored::from_reply(reply)?)
 }
 
-/// The error for a caller whose time is up while its write is still being retried.
+/// The error for a caller that times out while its write is still being retried.
 pub(super) fn unavailable(consequence: &str) -> Error {
     let message = format!("too few owners of the lock's key are responding; {consequence}");
     let failure = Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) };
@@ -92,10 +93,10 @@ pub(super) fn unavailable(consequence: &str) -> Error {
 async fn refresh(bucket: &Bucket, entry: &PutEntry, grant: Grant) -> Result<Grant, Error> {
     let (at, entry) = (Instant::now(), PutEntry { context: grant.stored.context.clone(), ..entry.clone() });
     match renew(bucket, entry, deadline::after(bucket.defaults().timeout)).await {
-        // Only the grant's clock is a token that outranks those of a removed primary region.
+        // Keep the grant's clock: only that is a fencing token higher than those of a removed primary region.
         Ok(stored) => Ok(Grant { stored: Stored { clock: grant.stored.clock, ..stored }, at }),
         Err(error @ Error::Conflict(_)) => Err(error),
-        // The lock was granted all the same, and has to reach a caller that can release it.
+        // The lock was still granted, and must be returned to a caller that can release it.
         Err(_) => Ok(grant),
     }
 }

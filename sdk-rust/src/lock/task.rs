@@ -91,7 +91,8 @@ impl Task {
         }
     }
 
-    /// Takes the lock and publishes the result. If the caller gives up first, a lock that is granted later is released.
+    /// Acquires the lock and publishes the result. If the caller gives up first, a lock that is granted later is
+    /// released.
     async fn take(&mut self, ttl: Duration, wait: Duration) -> Option<Grant> {
         let (limit, cleanup) = (wait.saturating_add(self.bucket.defaults().timeout), ttl.min(CLEANUP_MAX));
         let (bucket, entry) = (self.bucket.clone().timeout(limit.saturating_add(cleanup)), self.entry.clone());

@@ -85,7 +85,7 @@ impl<R: Receiver> RunningBatch<R> {
         batch
     }
 
-    /// Fills the window, or delivers the results if all entries have ended.
+    /// Refills the window, or delivers the results if all entries have completed.
     pub(crate) fn advance(&self) {
         let deadline = self.terms.until.deadline();
         loop {
@@ -100,8 +100,8 @@ impl<R: Receiver> RunningBatch<R> {
         self.finish();
     }
 
-    /// Ends the batch at once. The entries in flight time out, in doubt if they are `writes`. Returns `None` if the
-    /// results are already being delivered.
+    /// Completes the batch immediately. The entries in flight time out, in doubt if they are `writes`. Returns `None`
+    /// if the results are already being delivered.
     pub(crate) fn give_up(&self, writes: bool) -> Option<Replies> {
         let mut unsent = lock(&self.unsent);
         let replies = lock(&self.results).replies.take()?;
@@ -128,7 +128,7 @@ impl<R: Receiver> RunningBatch<R> {
         }
     }
 
-    /// Two threads may find that the last entry has ended. The second finds no results.
+    /// Two threads may both find that the last entry has completed. The second finds no results.
     fn finish(&self) {
         let mut results = lock(&self.results);
         let is_complete = results.missing == 0;

@@ -71,7 +71,7 @@ impl Ranking {
         Ok(RankingPage { first_rank, ..page(&down, &positions, has_more) })
     }
 
-    /// Reads a member's place, which is 1 for the best, or `None` if it is not a member.
+    /// Reads a member's rank, which is 1 for the highest score, or `None` if it is not a member.
     pub async fn rank(&self, member: &str) -> Result<Option<u64>, Error> {
         let deadline = self.deadline();
         let Some(score) = self.score(member).await? else { return Ok(None) };

@@ -69,7 +69,7 @@ struct NoOwner {
 }
 
 impl PartitionListing {
-    /// The listing of a partition from its first key in the plan's segment on.
+    /// Creates the listing of a partition, starting at its first key in the plan's segment.
     pub(super) fn new(plan: &Plan, number: u32) -> Self {
         let before = plan.segment.key_before().filter(|key| plan.reading.layout.partition(&key.id()) == number);
         Self::open(plan, number, before, Vec::new())
@@ -142,7 +142,7 @@ impl PartitionListing {
         }
     }
 
-    /// Takes in the replies that have arrived.
+    /// Processes the replies that have arrived.
     pub(super) fn collect_replies(&mut self, plan: &mut Plan) {
         for list in &mut self.lists {
             let Some(reply) = list.request.as_mut().and_then(poll_once) else { continue };
@@ -188,7 +188,7 @@ impl PartitionListing {
         let list = &mut self.lists[at];
         let mut current = Some(list.node);
         for limit in PAGE_SIZES {
-            // First all owners that are left; with smaller pages those that answered.
+            // The first round tries all remaining owners. Rounds with smaller pages try only those that responded.
             failure.with_gaps.clear();
             while let Some(node) = current.take().or_else(|| self.owners.next_needed()) {
                 list.node = node;
@@ -221,7 +221,7 @@ impl PartitionListing {
 }
 
 impl NoOwner {
-    /// Whether the page may be available after a change of the ring, or with a newer layout.
+    /// Whether the page may become available after a ring change, or with a newer layout.
     fn may_pass(&self) -> bool {
         self.reasons.iter().any(|reason| match reason {
             ScanPageErrorReason::StillReceiving | ScanPageErrorReason::StaleLayout => true,

@@ -100,7 +100,7 @@ impl ListingReader {
         self.layout.bucket(address.name().bucket).conflict_rule == ConflictRule::LastWriterWins
     }
 
-    /// Reads the keys as far as that is needed: their values, or whether they are live at the level.
+    /// Reads the keys where necessary, to get their values or to check that they are live at the consistency level.
     pub(crate) async fn read(&self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
         self.read_each(keys).await.into_iter().collect()
     }
@@ -110,7 +110,7 @@ impl ListingReader {
         let trusts_lists = !self.values
             && self.level() == Level::One
             && matches!(self.consistency.r, ReadQuorum::OfLevel | ReadQuorum::Count(1));
-        // Owners also list values that have lost to a later write or delete.
+        // Owners also list values that a later write or delete has superseded.
         let needs_read = |key: &ListedKey| key.result.is_none() && (!trusts_lists || self.is_lww(&key.address));
         let action = Action::Get { without_values: !self.values };
         let operations = keys.iter().filter(|key| needs_read(key)).map(|key| {

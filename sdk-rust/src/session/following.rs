@@ -69,7 +69,7 @@ enum Next {
         asked: Asked,
         is_behind: bool,
     },
-    /// The same after an answer that was behind, with another reach.
+    /// Read again after a stale reply, in a different set of regions.
     Elsewhere(Asked, Reach),
 }
 
@@ -159,7 +159,7 @@ impl SessionOperation {
         (seen, self.read_cache.shared.region_generation(None) != self.generation)
     }
 
-    /// Whether the answer to a read shows enough, and what to do if not.
+    /// Decides whether a read's reply is recent enough, and what to do if not.
     fn judge(&self, reply: Reply, asked: Asked, is_behind: bool) -> Next {
         let (context, clocks) = match &reply.outcome {
             Outcome::Found { siblings, context } => (context, siblings.iter().map(|sibling| sibling.clock).collect()),
@@ -287,7 +287,7 @@ fn holders(receipt: &Receipt, is_majority: bool) -> Holders {
     if is_majority { Holders::Majority } else { Holders::of(receipt) }
 }
 
-/// What the context of an answer covers.
+/// Decodes a reply's causal context.
 fn covered(context: &[u8]) -> Result<CausalContext, Error> {
     if context.is_empty() {
         return Ok(CausalContext::new());
@@ -304,7 +304,7 @@ fn asked(consistency: &Consistency) -> Asked {
     }
 }
 
-/// Whether a write is on a majority of the owners when it is acknowledged, so that every majority shows it.
+/// Whether a write is on a majority of the owners when it is acknowledged, so that every quorum read sees it.
 fn is_safe(consistency: &Consistency, bucket: &BucketProperties) -> bool {
     let has_count = match consistency.w {
         WriteQuorum::OfLevel => consistency.level.is_none() && bucket.w > 0,

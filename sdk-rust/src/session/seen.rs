@@ -72,23 +72,23 @@ pub(super) enum Reach {
     LocalAgain,
 }
 
-/// Who was asked for a key.
+/// Which nodes a read has queried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Asked {
-    /// As many nodes as the application wanted.
+    /// As many nodes as the application requested.
     Some,
-    /// A majority of the owners, which have what they answered.
+    /// A majority of the owners, which all store the returned result.
     Majority,
     All,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The answer shows at least what was seen.
+    /// The reply is at least as recent as what the session has seen.
     Shown,
     /// The session is too full to remember the reply, so a majority must have it.
     Unsettled,
-    /// It is older than what was seen.
+    /// The reply is older than what the session has seen.
     Behind,
 }
 
@@ -125,14 +125,15 @@ impl Seen {
         }
     }
 
-    /// Whom to ask in every region, if what the session has seen of a key may be only in another.
+    /// Returns the quorum to read in every region, if the versions that the session has seen of a key may exist only in
+    /// another region.
     pub(super) fn remote_quorum(&self, key: ShortId) -> Option<Asked> {
         let evidence = self.keys.get(&key)?.evidence;
         let asked = if evidence.holders == Holders::Majority { Asked::Majority } else { Asked::All };
         evidence.has_remote_holders().then_some(asked)
     }
 
-    /// Whether a majority must be asked for a key, because the session no longer knows what it has seen of it.
+    /// Whether a key needs a quorum read, because the session no longer knows which of its versions it has seen.
     pub(super) fn needs_majority(&self, key: ShortId) -> bool {
         self.keys.get(&key).map_or(self.has_forgotten, |known| known.is_partial)
     }
@@ -142,7 +143,8 @@ impl Seen {
         self.size >= SIZE_OF_WRITES_MAX
     }
 
-    /// Judges the answer to a read, and remembers it. `before` is the key's entry from when the read was sent.
+    /// Checks a read's reply against the session, and records it. `before` is the key's entry from when the read was
+    /// sent.
     pub(super) fn read(&mut self, key: ShortId, answer: Answer, asked: Asked, before: Option<&SeenKey>) -> Verdict {
         let was_reaped = before.is_some_and(|before| before.was_reaped(&answer, asked));
         let Answer { context, clocks, now_s, mut evidence, reach, .. } = answer;
@@ -160,7 +162,8 @@ impl Seen {
             return if asked == Asked::Majority { Verdict::Shown } else { Verdict::Unsettled };
         };
         let newest_s = newest_s.max(known.newest_s);
-        // A write without a context is there if one of the versions is it, or if a majority has gone on to later ones.
+        // A write without a context is reflected if it is one of the returned versions, or if a majority has later
+        // ones.
         let has = |write: &u64| {
             clocks.contains(write)
                 || asked != Asked::Some && clocks.iter().any(|clock| clock > write)
@@ -179,8 +182,8 @@ impl Seen {
             if known.evidence.is_absent && context.is_empty() {
                 return Verdict::Shown;
             }
-            // All owners have nothing, or only later writes. What was seen may be a hint, lost, or reaped. After a
-            // while the session forgets it, and reports that once.
+            // The owners have nothing, or only later writes. The versions seen may be in a hint, lost or reaped. After
+            // a while the session forgets them, and reports that once.
             let is_settled = known.newest_s + IN_FLIGHT_S < now_s;
             let is_last = asked == Asked::All && !(reach == Reach::Local && known.evidence.has_remote_holders());
             if is_settled && is_last && clocks.iter().all(|clock| seconds(*clock) >= known.newest_s) {
@@ -202,7 +205,8 @@ impl Seen {
         Verdict::Shown
     }
 
-    /// Remembers a write by the context of its answer, or else by its clock. `is_safe` if its level needs a majority.
+    /// Records a write by its reply's context, or else by its timestamp. `is_safe` is true if its level needs a
+    /// majority.
     pub(super) fn wrote(
         &mut self,
         key: ShortId,
@@ -255,13 +259,13 @@ fn half_of(ring: u128) -> u64 {
     ring as u64 | 1
 }
 
-/// The time of a clock in seconds.
+/// Converts a timestamp into seconds.
 fn seconds(clock: u64) -> u64 {
     hlc::wall_ms_of(clock) / 1_000
 }
 
 impl SeenKey {
-    /// Whether anything of this entry that a later answer lacks must have been reaped.
+    /// Whether any version of this entry that is missing from a later reply must have been reaped.
     fn was_reaped(&self, answer: &Answer, asked: Asked) -> bool {
         let is_in_reach = !self.evidence.is_remote || answer.reach == Reach::AllRegions;
         let holders = if is_in_reach { self.evidence.holders } else { Holders::Unknown };

@@ -191,7 +191,7 @@ mod tests {
         assert!(to_text(&seen(&keys)).len() < 3_000);
     }
 
-    /// Release c68df649 reads the same fields, and takes the evidence for an actor that no key uses.
+    /// Release c68df649 reads the same fields, and interprets the evidence as an actor that no key uses.
     #[test]
     fn evidence_is_an_extra_actor_that_older_tokens_lack() {
         let token = |actors: &[u64]| {
@@ -227,7 +227,7 @@ mod tests {
             prop_assert_eq!(&parse(&format!("{}==", to_text(&seen))).unwrap(), &seen);
         }
 
-        /// Behind a right checksum anything is read or refused.
+        /// With a valid checksum, any content is either parsed or rejected.
         #[test]
         fn any_content_is_read_or_refused(content in vec(any::<u8>(), 0..100)) {
             let _ = super::read(&content);

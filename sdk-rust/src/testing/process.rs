@@ -97,12 +97,12 @@ impl Testkit {
 
 impl Drop for Testkit {
     fn drop(&mut self) {
-        // At the end of its input it stops the nodes and ends.
+        // At EOF on its input, the process stops the nodes and exits.
         self.commands = None;
         let began = Instant::now();
         while matches!(self.process.try_wait(), Ok(None)) {
             if began.elapsed() > CLOSE_TIMEOUT {
-                // An error means that it has ended.
+                // An error means that it has already exited.
                 let _ = self.process.kill();
             }
             thread::sleep(EXIT_POLL_INTERVAL);
@@ -110,7 +110,7 @@ impl Drop for Testkit {
     }
 }
 
-/// Passes the lines of its output on until there are no more.
+/// Forwards the process's output lines until EOF.
 fn read(output: ChildStdout, sender: &mpsc::Sender<String>) {
     for line in BufReader::new(output).lines() {
         let Ok(line) = line else { return };

@@ -88,7 +88,8 @@ fn change(edit: Edit) -> Result<Change, Error> {
     Ok(match edit {
         Edit::Add(member) => Change::Add(member.into()),
         Edit::Put(field, json) => {
-            // Parsed as readers will: one field that they reject, such as a lone surrogate, would hide the whole map.
+            // Validate it as readers will parse it. One field that they reject, such as a lone surrogate, would make
+            // the whole map unreadable.
             serde_json::from_str::<serde_json::Value>(&json).map_err(|error| {
                 Error::invalid(format!("field {field:?}: the value is not JSON: {error}; nothing was sent"))
             })?;

@@ -78,7 +78,7 @@ pub(crate) fn top(value: crdt::Value, count: usize) -> Result<Vec<(String, i64)>
     crdt::top(&fields, count).into_iter().map(|(name, number)| Ok((text(name)?, number))).collect()
 }
 
-/// A value as a list of texts: a counter's total, a set's members, or a map's names and JSON values in turn.
+/// Flattens a value into strings: a counter's total, a set's members, or a map's alternating names and JSON values.
 pub(crate) fn flatten(value: crdt::Value) -> Vec<Bytes> {
     match value {
         crdt::Value::Counter(total) => vec![total.to_string().into()],

@@ -82,7 +82,7 @@ struct Pace {
     retry: Duration,
 }
 
-/// A request that has ended.
+/// A completed request.
 struct Ended {
     node: NodeId,
     turn: u64,
@@ -97,9 +97,9 @@ struct WatchState {
     paces: HashMap<NodeId, Pace>,
     requests: FuturesUnordered<LocalBoxFuture<'static, Ended>>,
     probes: FuturesUnordered<LocalBoxFuture<'static, Probed>>,
-    /// Why a node was not read.
+    /// The error from a node that could not be polled.
     problem: Option<Error>,
-    /// The refusal of a closed region, unless a node was read after it.
+    /// The error from a closed region, unless a node has been polled successfully since.
     closed: Option<Error>,
     /// When the application got its last token, and that token.
     told: (Instant, Token),
@@ -107,10 +107,10 @@ struct WatchState {
     backlog: Option<Backlog>,
 }
 
-/// The pause before a resync starts again that has failed because too few nodes answered.
+/// The delay before retrying a resync that failed because too few nodes responded.
 const RESYNC_RETRY: Duration = Duration::from_secs(1);
 
-/// A probe with what it found, unless it failed.
+/// A probe and its result, unless it failed.
 type Probed = (Probe, Option<ProbeResult>);
 
 /// Watches until the application drops the receiver, or until an error.
@@ -170,7 +170,7 @@ impl WatchState {
                 return Error::compacted();
             }
             self.merger.set_layout(&layout);
-            // A dead token fails the start, not the first change.
+            // A token that can't be resumed fails the start, not the first change.
             if !has_begun && self.merger.try_begin() {
                 has_begun = true;
                 if !is_resync {
@@ -216,15 +216,15 @@ impl WatchState {
         let is_ahead = self.plan.since.as_ref().is_some_and(|token| token.epoch > self.driver.newest_layout().epoch);
         match self.problem.take() {
             Some(problem) => problem,
-            // The token is of another cluster, or of this one before it was restored from a backup.
+            // The token belongs to another cluster, or to this one before it was restored from a backup.
             None if is_ahead => Error::compacted(),
             None => Error::timeout("too few nodes responded to start the watch"),
         }
     }
 
-    /// Why the watch has to end, if it has to.
+    /// Returns the error that must end the watch, if any.
     fn failure(&self) -> Option<Error> {
-        // One node may not know a new token yet. If none does, it has ended.
+        // One node may not know a new access token yet. If no node accepts it, it is no longer valid.
         let is_late = |pace: &Pace| pace.answered.elapsed() > HOLD + self.plan.timeout;
         let has_failed = |node: &NodeId| self.paces.get(node).is_some_and(|pace| pace.retry > RETRY_MIN);
         match &self.problem {
@@ -252,7 +252,7 @@ impl WatchState {
         Ok(())
     }
 
-    /// Sends the changes that are ready, or from time to time a newer token alone.
+    /// Sends the changes that are ready, or periodically just a newer token.
     async fn deliver(&mut self, sender: &Sender) {
         let ready = self.merger.take_ready();
         if self.merger.is_incomplete() {
@@ -271,13 +271,13 @@ impl WatchState {
         }
     }
 
-    /// While the application is slow this waits, and no node is asked.
+    /// Applies backpressure: while the application is slow, this waits and no node is polled.
     async fn tell(&mut self, sender: &Sender, changes: Vec<Change>) {
         let token = self.merger.token();
         let is_news = !changes.is_empty() || token != self.told.1;
         self.told = (Instant::now(), token.clone());
         if is_news {
-            // If the application is gone, the task ends in a moment.
+            // If the application has dropped the watch, the task exits shortly.
             let _ = sender.send(Ok(Batch { changes, token })).await;
         }
     }
@@ -330,7 +330,7 @@ impl WatchState {
             with_groups: true,
             segment: self.plan.segment,
         };
-        // A watch can begin without a node that does not answer, but only once that is known.
+        // A watch can start without an unresponsive node, but only once a request to that node has failed.
         let budget = if self.told.1 == Token::default() { hold + *timeout / 2 } else { hold + *timeout };
         let (driver, nudge) = (Rc::clone(&self.driver), Rc::new(Notify::new()));
         if let Some(pace) = self.paces.get_mut(&node) {
@@ -347,7 +347,7 @@ impl WatchState {
         self.requests.push(asked.boxed_local());
     }
 
-    /// Takes in the end of a request. Some errors concern every node.
+    /// Handles a completed request. Some errors apply to every node.
     fn take_in(&mut self, Ended { node, turn, result }: Ended) -> Result<(), Error> {
         let now = Instant::now();
         let Some(pace) = self.paces.get_mut(&node) else { return Ok(()) };

@@ -83,7 +83,7 @@ impl Backlog {
         Self { scanned: merger.read_again(), read: None, last: BTreeMap::new() }
     }
 
-    /// Takes in changes that are ready. Once the backlog is complete, returns the last change of each key.
+    /// Adds changes that are ready. Once the backlog is complete, returns the last change of each key.
     pub(super) fn add(&mut self, ready: Vec<StoredChange>, merger: &Merger) -> Option<Vec<StoredChange>> {
         self.last.extend(ready.into_iter().map(|change| ((change.bucket.clone(), change.key.clone()), change)));
         self.read = self.read.or_else(|| merger.read_since(self.scanned));

@@ -164,7 +164,7 @@ mod tests {
             let token = rewritten(ids_at, &[id; 6]);
             assert_eq!((token.recent[0], token.skipped), (id, Token::UNKNOWN));
         }
-        // It has continued a newer token, and passed a write without delivering any.
+        // The older release has resumed from a newer token, and advanced past a write without delivering any.
         let token = rewritten(position_at, &[4]);
         assert_eq!((token.nodes[0], token.skipped), ([1, 2, 4], Token::UNKNOWN));
     }

@@ -126,7 +126,7 @@ fn an_owner_that_is_away_does_not_make_an_old_answer_good() {
     bench.answer(Err(Error::timeout("nobody answers")));
     let error = bench.ended().unwrap().unwrap_err();
     assert!(error.code() == "session_behind" && error.message().contains("nobody answers"), "{error}");
-    // An answer that can't be had at all is the usual error.
+    // If no reply is available at all, the usual error is returned.
     bench.begin(GET);
     bench.answer(Err(Error::timeout("nobody answers")));
     assert_eq!(bench.ended().unwrap().unwrap_err().code(), "timeout");

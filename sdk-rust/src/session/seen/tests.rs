@@ -110,7 +110,7 @@ fn no_answer_that_is_shown_lacks_anything_that_was_seen() {
                     *known = CausalContext::new();
                     unnamed.remove(&key);
                 }
-                // Somebody else writes.
+                // Another client writes.
                 0 | 1 => {
                     let (count, beside) = (1 + random.below(3) as usize, random.below(3) == 0);
                     let written_by = some(&mut random, count);
@@ -189,7 +189,7 @@ fn a_write_that_no_owner_is_known_to_have_had_is_given_up_after_a_while() {
     }
     assert_eq!(read(&mut seen, id, answer(&CausalContext::new(), &[]), Asked::Some), Verdict::Shown);
 
-    // A moment after the write it may still be on the way.
+    // Shortly after the write, it may still be in flight.
     seen.wrote(
         id,
         Some([Dot { actor: Actor(1), seq: 1 }].into_iter().collect()),
@@ -226,7 +226,7 @@ fn a_session_is_refused_by_another_cluster_and_stays_a_cookie_however_much_it_wr
     assert!(seen.enter(4).is_err());
     let mut at = 0_u64;
     while !seen.is_full() {
-        // Keys, and the actors of their partitions, are as spread as hashes.
+        // Keys, and the actors of their partitions, are distributed like hashes.
         let (key, actor) = (at.wrapping_mul(0x9e37_79b9_7f4a_7c15), at.wrapping_mul(0xbf58_476d_1ce4_e5b9));
         let context = [Dot { actor: Actor(actor), seq: 1_000_000 }].into_iter().collect();
         seen.wrote(ShortId(key >> 16), Some(context), 1, false, evidence(false));

@@ -77,7 +77,7 @@ impl Bench {
         self.shared.move_to(Layout { cluster: layout.cluster ^ 2, ..layout });
     }
 
-    /// Whether the session believes a local majority that the key is gone.
+    /// Whether the session trusts a local majority's report that the key is gone.
     fn trusts_local_majority(&self) -> bool {
         self.begin(GET);
         self.reply(Ok(reply(not_found(&[]), ONE)));
@@ -85,7 +85,8 @@ impl Bench {
         self.ended().is_some()
     }
 
-    /// Reads while every replica has this. Returns how many owners it took, or `None` for `session_behind`.
+    /// Reads while every replica returns `outcome`. Returns how many owners were queried, or `None` for
+    /// `session_behind`.
     fn owners_asked(&self, outcome: &Outcome) -> Option<u8> {
         self.begin(GET);
         for nodes in [ONE, MAJORITY, ALL] {
