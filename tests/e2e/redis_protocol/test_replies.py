@@ -27,6 +27,7 @@ SCRIPTS = [
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0",
     "return redis.call('SET', unpack({KEYS[1], tostring((tonumber(ARGV[1]) or 3) * 2), 'XX'}))",
     "return redis.call('TYPE', KEYS[1]).ok .. string.format(' %d %s', 7 / 2, 4 / 2)",
+    "return #ARGV[1] * 5000000000 * 5000000000 .. ' ' .. tostring(tonumber(ARGV[1] .. 'inf') or tonumber('-inf'))",
     "return redis.error_reply('MINE failed')",
     "return {redis.status_reply('fine'), redis.sha1hex(ARGV[1])}",
 ]

@@ -40,9 +40,20 @@ local join = setmetatable({}, {
   __newindex = refuse_change,
 })
 
+local NOT_FINITE = { inf = math.huge, infinity = math.huge, nan = math.abs(0 / 0) }
+
+-- Reads a number as C's `strtod` does, which also knows the words above, and does not wrap hexadecimal digits around.
+local function parse(value)
+  if type(value) ~= "string" then return tonumber(value) end
+  local _, last, sign, word = find(value, "^%s*([+-]?)(%w*)%s*")
+  if last < #value then return tonumber(value) end
+  local number = NOT_FINITE[string.lower(word)] or tonumber(word .. ".") or tonumber(word)
+  return number and sign == "-" and -number or number
+end
+
 local function as_float(value, base)
-  local number = base and base ~= 10 and tonumber(as_text(value), base) or (not base or base == 10) and tonumber(value)
-  return number and number + 0.0 or nil
+  local number = base and base ~= 10 and tonumber(as_text(value), base) or (not base or base == 10) and parse(value)
+  return number and number * 1.0 or nil
 end
 
 local function truncated(number)

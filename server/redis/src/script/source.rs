@@ -1,7 +1,9 @@
-//! Adapts a script's text to Lua 5.4, whose `..` prints a whole float as `5.0` where 5.1 prints `5`.
+//! Adapts a script's text from Lua 5.1 to 5.4.
 //!
-//! No metamethod is consulted for two strings or numbers, so `a .. b` becomes `a .. JOIN .. b`. `JOIN` is a table, whose
-//! metamethod formats its neighbors.
+//! In 5.1 every number is a float, whereas integers in 5.4 wrap around, so `5` becomes `5.0`.
+//!
+//! In 5.4, `..` prints that as `5.0` where 5.1 prints `5`. No metamethod is consulted for two strings or numbers, so
+//! `a .. b` becomes `a .. JOIN .. b`. `JOIN` is a table, whose metamethod formats its neighbors.
 
 /// Inserted on the script's first line, so that line numbers in errors stay correct.
 const PROLOGUE: &[u8] = b"local KEYS, ARGV, __join = ...; ";
@@ -16,12 +18,22 @@ pub(super) fn adapt(mut text: &[u8]) -> Option<Vec<u8>> {
             return None;
         }
         adapted.extend_from_slice(if token == b".." { JOINED } else { token });
+        adapted.extend_from_slice(float_suffix(token));
         text = rest;
     }
     Some(adapted)
 }
 
-/// The length of the next token. It distinguishes only names, and tokens that can contain two dots.
+/// What makes a token a float, if it is an integer.
+fn float_suffix(token: &[u8]) -> &'static [u8] {
+    let is_integer = match token {
+        [b'0', b'x' | b'X', digits @ ..] => !digits.is_empty() && digits.iter().all(u8::is_ascii_hexdigit),
+        digits => digits.iter().all(u8::is_ascii_digit),
+    };
+    if is_integer { b".0" } else { b"" }
+}
+
+/// The length of the next token. It distinguishes only names, numbers, and tokens that can contain two dots.
 fn token_length(text: &[u8]) -> usize {
     match text {
         [b'-', b'-', rest @ ..] => {
@@ -36,6 +48,14 @@ fn token_length(text: &[u8]) -> usize {
         }
         [b'.', b'.', b'.', ..] => 3,
         [b'.', b'.', ..] => 2,
+        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
+            let exponent = if matches!(text, [b'0', b'x' | b'X', ..]) { b'p' } else { b'e' };
+            let continues = |pair: &&[u8]| match pair[1] {
+                b'+' | b'-' => pair[0].eq_ignore_ascii_case(&exponent),
+                byte => byte.is_ascii_alphanumeric() || byte == b'.',
+            };
+            1 + text.windows(2).take_while(continues).count()
+        }
         [b'_' | b'a'..=b'z' | b'A'..=b'Z', ..] => {
             text.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count()
         }

@@ -22,6 +22,10 @@ fn numbers_are_printed_as_in_lua_5_1() {
         ("tostring(2^10)", "1024"),
         ("(('n=5'):gsub('%d+', function(x) return x + 1 end))", "n=6"),
         ("'5000000000' * '5000000000' .. ' ' .. math.floor(5e9) * math.floor(5e9)", "2.5e+19 2.5e+19"),
+        ("5000000000 * 5000000000 .. ' ' .. 0x7fffffffffffffff + #'a'", "2.5e+19 9.2233720368548e+18"),
+        ("1e+2 .. .5 .. 3. .. 0xe+1 .. 25E-1 .. ({[2] = 'x'})[2]", "1000.53152.5x"),
+        ("tonumber(' -Inf ') .. tonumber('nan') .. tonumber('0x10000000000000000')", "-infnan1.844674407371e+19"),
+        ("tostring(tonumber('')) .. tostring(tonumber('0x')) .. tonumber('-7') .. tonumber('1e2')", "nilnil-7100"),
         ("tonumber('1.5', 10) .. tonumber('ff', 16) .. tostring(tonumber('x')) .. ('abc'):sub(1, 5/2)", "1.5255nilab"),
         (
             "redis.call('ECHO', 1e21) .. redis.call('ECHO', 1e-7) .. redis.call('ECHO', 1e15)",
