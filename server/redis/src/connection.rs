@@ -16,6 +16,7 @@ use wire::Socket;
 
 use crate::{
     BUFFER_BYTES_MAX,
+    memory::Share,
     reply::{Reply, TOO_LARGE, error},
     request::{Malformed, Parser},
     server::Shared,
@@ -29,10 +30,6 @@ const PIPELINE_MAX: usize = 64;
 /// An idle connection keeps a buffer of `READ_BYTES`, and none larger than `KEPT_BYTES_MAX`.
 const READ_BYTES: usize = 4 << 10;
 const KEPT_BYTES_MAX: usize = 8 << 10;
-
-/// While all connections together buffer more than this, any that grows beyond `SMALL_BUFFERS_BYTES_MAX` is closed.
-const ALL_BUFFERS_BYTES_MAX: i64 = 512 << 20;
-const SMALL_BUFFERS_BYTES_MAX: i64 = 64 << 10;
 
 /// How long a caller may leave its replies unread while the reply buffer is full or the connection is closing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -60,14 +57,14 @@ struct Connection {
     /// The requests since the input was last exhausted.
     batch_requests: usize,
     answered_at: Instant,
-    /// This connection's share of the `buffered_bytes` metric.
-    counted_bytes: i64,
+    memory: Share,
 }
 
 pub(crate) async fn serve(socket: Socket, shared: Rc<Shared>, mut draining: watch::Receiver<bool>) -> io::Result<()> {
     let (reader, writer) = split(socket);
     let mut connection = Connection {
         session: Session::new(Rc::clone(&shared)),
+        memory: Share::of(&shared.metrics.buffered_bytes),
         shared,
         reader,
         writer,
@@ -79,7 +76,6 @@ pub(crate) async fn serve(socket: Socket, shared: Rc<Shared>, mut draining: watc
         last_key: Bytes::new(),
         batch_requests: 0,
         answered_at: Instant::now(),
-        counted_bytes: 0,
     };
     while connection.receive(&mut draining).await? && connection.answer_all(&draining).await? {}
     connection.send_until(0).await?;
@@ -184,10 +180,9 @@ impl Connection {
         };
         self.answered_at = Instant::now();
         reply.encode(self.session.protocol, &mut self.output);
-        if self.output.len() > BUFFER_BYTES_MAX {
-            self.send_until(BUFFER_BYTES_MAX).await?;
-        }
-        self.check_memory()
+        drop(reply);
+        self.check_memory()?;
+        self.send_until(BUFFER_BYTES_MAX).await
     }
 
     fn is_pipelined(&mut self) -> bool {
@@ -207,20 +202,13 @@ impl Connection {
     }
 
     fn check_memory(&mut self) -> io::Result<()> {
-        let bytes = (self.parser.bytes() + self.input.len() + self.output.len() + self.session.queued_bytes()) as i64;
-        let (metrics, growth) = (&self.shared.metrics, bytes - std::mem::replace(&mut self.counted_bytes, bytes));
-        let all_bytes = metrics.buffered_bytes.inc_by(growth) + growth;
-        if growth > 0 && all_bytes > ALL_BUFFERS_BYTES_MAX && bytes > SMALL_BUFFERS_BYTES_MAX {
-            metrics.refuse(b"buffers", "requests and unread replies fill the proxy's memory; a connection was closed");
+        let bytes = self.parser.bytes() + self.input.len() + self.output.len() + self.session.queued_bytes();
+        if !self.memory.resize(bytes) {
+            let reason = "requests and unread replies fill the proxy's memory; a connection was closed";
+            self.shared.metrics.refuse(b"buffers", reason);
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         Ok(())
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.shared.metrics.buffered_bytes.dec_by(self.counted_bytes);
     }
 }
 

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use quorate::{Scan, Scanned, buckets::list_options};
 
 use crate::{
-    BUFFER_BYTES_MAX,
+    BUFFER_BYTES_MAX, KEY_BYTES_MAX,
     commands::{delete, integer, is},
     glob,
     queue::{Failure, Guard, Queues, Step, Work},
@@ -26,8 +26,7 @@ const PAGE_KEYS_MIN: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 10_000;
 
 /// Maximum pattern length: four times the longest key. Matching time grows with the product of the two lengths.
-const PATTERN_BYTES_MAX: usize = 4_096;
-const PREFIX_BYTES_MAX: usize = 1_024;
+const PATTERN_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
 
 pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let cursor = str::from_utf8(&arguments[0]).ok().and_then(|text| text.parse::<u64>().ok());
@@ -109,7 +108,7 @@ fn begin(queues: &Queues, pattern: &[u8]) -> Result<Scan, Reply> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(refusal(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
     }
-    let prefix = glob::prefix(&pattern[..pattern.len().min(PREFIX_BYTES_MAX)]);
+    let prefix = glob::prefix(&pattern[..pattern.len().min(KEY_BYTES_MAX)]);
     Ok(queues.bucket.scan().prefix(prefix.to_vec()))
 }
 

@@ -15,6 +15,7 @@ mod commands;
 mod connection;
 mod glob;
 mod keyspace;
+mod memory;
 mod metrics;
 mod queue;
 mod reply;
@@ -32,6 +33,8 @@ pub use server::Proxy;
 
 /// The maximum size of one request, one transaction, one reply, and a connection's unread replies.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
+
+const KEY_BYTES_MAX: usize = 1_024;
 
 pub struct Config {
     pub listen: SocketAddr,

@@ -13,13 +13,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use prometheus_client::metrics::gauge::Gauge;
 use quorate::{Bucket, Client, Context, Error, Lookup, cluster_clock::ClusterClock};
 use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
 use crate::{
     BUFFER_BYTES_MAX,
     commands::Handler,
-    reply::{OK, Reply, TOO_LARGE, in_doubt, refusal, try_again},
+    memory::Share,
+    reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
     script::{Call, TIME_MAX},
     state::{Entry, Expiry, State, Value},
 };
@@ -40,6 +42,7 @@ pub(crate) struct Queues {
     pub(crate) bucket: Bucket,
     clock: ClusterClock,
     timeout: Duration,
+    buffered_bytes: Gauge,
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
     /// The waiting jobs by key. A key has an entry while a task works on it.
@@ -99,11 +102,12 @@ struct Job {
     deadline: Instant,
     /// Whether it shares no round, because one that it was in has been refused.
     is_alone: bool,
-    sender: oneshot::Sender<Result<Done, Failure>>,
+    /// The result counts as buffered until it is taken, which a connection does only as fast as its caller reads.
+    sender: oneshot::Sender<Result<(Done, Share), Failure>>,
 }
 
 impl Queues {
-    pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration) -> Self {
+    pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration, buffered_bytes: Gauge) -> Self {
         // The queues keep the order themselves.
         let bucket = client.bucket(bucket).unordered();
         Self {
@@ -111,6 +115,7 @@ impl Queues {
             bucket,
             clock: client.into(),
             timeout,
+            buffered_bytes,
             is_rejected: Cell::new(false),
             waiting: RefCell::default(),
         }
@@ -144,7 +149,7 @@ impl Queues {
         });
         jobs.push_back(job);
         let lost = |_| Err(Failure { reply: in_doubt("the proxy has failed"), maybe_applied: true });
-        async move { receiver.await.unwrap_or_else(lost) }
+        async move { receiver.await.unwrap_or_else(lost).map(|(done, _)| done) }
     }
 
     async fn work_on(self: Rc<Self>, key: Bytes) {
@@ -186,8 +191,14 @@ impl Queues {
         let (mut applied, mut later, mut reply_bytes, began) = (Vec::new(), Vec::new(), 0, Instant::now());
         for (at, job) in jobs.into_iter().enumerate() {
             let is_full = at > 0 && (reply_bytes > BUFFER_BYTES_MAX || began.elapsed() > TURN);
+            // The job that was to overwrite the key has been refused, so the others need a read after all.
+            let is_unknown = at > 0 && version.is_none() && state.changes == 0;
             // The version after this round's write is not known yet.
-            if is_full || !later.is_empty() || state.changes > 0 && matches!(job.work.guard, Guard::Observe) {
+            if is_full
+                || is_unknown
+                || !later.is_empty()
+                || state.changes > 0 && matches!(job.work.guard, Guard::Observe)
+            {
                 later.push(job);
                 continue;
             }
@@ -198,16 +209,16 @@ impl Queues {
                     continue;
                 }
             };
-            reply_bytes += done.replies.iter().flatten().map(Reply::bytes).sum::<usize>();
+            reply_bytes += done.reply_bytes();
             // Until the first change, jobs depend only on the read.
             match state.changes {
-                0 => drop(job.sender.send(Ok(done))),
+                0 => self.finish(job, done),
                 _ => applied.push((job, done)),
             }
         }
         let written = if applied.is_empty() { Ok(()) } else { self.write(key, &mut state, version).await };
         let Err(error) = written else {
-            applied.into_iter().for_each(|(job, done)| drop(job.sender.send(Ok(done))));
+            applied.into_iter().for_each(|(job, done)| self.finish(job, done));
             return (later, false);
         };
         let has_conflicted = matches!(error, Error::Conflict(_)) && !error.maybe_applied();
@@ -228,6 +239,17 @@ impl Queues {
         }
         again.extend(later);
         (again, has_conflicted)
+    }
+
+    fn finish(&self, job: Job, done: Done) {
+        const FULL: &str = "unread replies fill the proxy's memory";
+        let mut memory = Share::of(&self.buffered_bytes);
+        let result = match memory.resize(done.reply_bytes()) {
+            true => Ok((done, memory)),
+            false if done.has_written => Err(Failure { reply: in_doubt(FULL), maybe_applied: true }),
+            false => Err(Failure { reply: error(format!("OOM {FULL}; nothing was changed")), maybe_applied: false }),
+        };
+        drop(job.sender.send(result));
     }
 
     /// Has no version if the round begins by overwriting the key, and so needs no read.
@@ -271,6 +293,12 @@ impl Queues {
 
     fn note(&self, error: &Error) {
         self.is_rejected.update(|is_rejected| is_rejected || matches!(error, Error::Unauthenticated(_)));
+    }
+}
+
+impl Done {
+    fn reply_bytes(&self) -> usize {
+        self.replies.iter().flatten().map(Reply::bytes).sum()
     }
 }
 

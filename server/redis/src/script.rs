@@ -83,7 +83,7 @@ impl Scripts {
             lua.create_function(move |_, reason: String| with(&for_refuse, |_| Err::<(), _>(refusal(reason))))?;
         let call = lua.create_function(move |lua, arguments: MultiValue| {
             let reply = with(&for_call, |running| running.call(values::request(&arguments)))?;
-            let too_large = || Err(refusal("the script needs too much memory; nothing was changed"));
+            let too_large = || Err(refusal("the script needs too much memory; it changed nothing"));
             values::to_lua(lua, &reply).or_else(|_| with(&for_call, |_| too_large()))
         })?;
         let sha1 = lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?;
@@ -158,7 +158,7 @@ impl Call {
         let Running { state: mut after, refusal: refused, .. } = running.take().expect("it was set above");
         let reply = match (refused, result) {
             (Some(refused), _) => refused,
-            (None, Ok((true, value))) => values::from_lua(&value),
+            (None, Ok((true, value))) => values::from_lua(&value, deadline),
             (None, Ok((false, thrown))) => values::from_error(&thrown),
             (None, Err(failed)) => refusal(format!("the script has failed: {failed}")),
         };
@@ -179,7 +179,7 @@ impl Running {
     fn execute(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
         self.sent_bytes += request.iter().map(|argument| argument.len() + ARGUMENT_BYTES).sum::<usize>();
         if self.sent_bytes > BUFFER_BYTES_MAX {
-            return Err(refusal("the script's commands have more than 32 MiB; nothing was changed"));
+            return Err(refusal("the script's commands have more than 32 MiB; it changed nothing"));
         }
         let (command, arguments) = (Command::of(request)?, &request[1..]);
         if command.keys == Keys::None {
@@ -187,7 +187,7 @@ impl Running {
         }
         if let Some(part) = command.parts(arguments).find(|part| Some(&part[0]) != self.key.as_ref()) {
             let key = quoted(&part[0]);
-            return Err(refusal(format!("a script may use only its one declared key, not {key}; nothing was changed")));
+            return Err(refusal(format!("a script may use only its one declared key, not {key}; it changed nothing")));
         }
         let replies = command.parts(arguments).map(|part| (command.handler)(&mut self.state, &part[1..]));
         Ok(command.keys.combine(replies.collect::<Result<_, _>>()?))
@@ -201,12 +201,16 @@ fn with<T>(running: &RefCell<Option<Running>>, act: impl FnOnce(&mut Running) ->
     let running = running.as_mut().filter(|running| running.refusal.is_none()).ok_or_else(stopped)?;
     let result = match Instant::now() < running.deadline {
         true => act(running),
-        false => Err(refusal(format!("the script ran for more than {TIME_MAX:?}; nothing was changed"))),
+        false => Err(out_of_time()),
     };
     result.map_err(|refused| {
         running.refusal = Some(refused);
         stopped()
     })
+}
+
+fn out_of_time() -> Reply {
+    refusal(format!("the script ran for more than {TIME_MAX:?}; it changed nothing"))
 }
 
 fn digest(text: &[u8]) -> String {

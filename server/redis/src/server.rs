@@ -74,8 +74,9 @@ impl Proxy {
         let scripts = config.has_scripts.then(Scripts::new).transpose();
         let scripts = scripts.map_err(|error| io::Error::other(error.to_string()))?.map(Rc::new);
         let (listener, http_listener) = (listen(config.listen)?, config.http_listen.map(listen).transpose()?);
-        let shared =
-            Shared { config, users: Users::new(), scripts, metrics: Arc::default(), last_id: Cell::new(0), tls };
+        let metrics = Arc::<Metrics>::default();
+        let users = Users::new(metrics.buffered_bytes.clone());
+        let shared = Shared { config, users, scripts, metrics, last_id: Cell::new(0), tls };
         // If that is refused, each caller needs a token.
         drop(shared.users.log_in(&shared.config, "").await);
         Ok(Self { listener, http_listener, client, shared: Rc::new(shared) })
@@ -147,7 +148,10 @@ async fn accept(listener: TcpListener, shared: &Rc<Shared>, draining: &watch::Se
         };
         if shared.metrics.connections.get() >= shared.config.connections_max as i64 {
             shared.metrics.refuse(b"connect", "there are too many connections; raise --max-connections");
-            drop(stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n")));
+            // A TLS client would report plain text as a protocol error.
+            if shared.tls.is_none() {
+                drop(stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n")));
+            }
             continue;
         }
         shared.metrics.connections.inc();

@@ -63,7 +63,9 @@ enum WatchState {
     Nothing,
     /// The watched key, with the number of its database.
     Key(u16, Watch),
-    /// `WATCH` failed. The caller may not have noticed, so its transaction must not run unguarded.
+    /// `WATCH` could not read this key. Unless the caller tries again, this is the same as `Failed`.
+    Unread(u16, Bytes),
+    /// A key is not watched. The caller may not have noticed, so its transaction must not run unguarded.
     Failed,
 }
 
@@ -163,7 +165,7 @@ impl Session {
                 self.watch = WatchState::Nothing;
                 Ok(OK)
             }
-            ("WATCH", false) => self.watch(arguments).await.inspect_err(|_| self.watch = WatchState::Failed),
+            ("WATCH", false) => self.watch(arguments).await,
             ("AUTH", false) if arguments.len() > 2 => Err(SYNTAX),
             // The token names its user.
             ("AUTH", false) => self.log_in(&arguments[arguments.len() - 1]).await.map(|()| OK),
@@ -232,7 +234,7 @@ impl Session {
     async fn exec(&mut self) -> Result<Reply, Reply> {
         let Multi { plans, has_failed, .. } = self.multi.take().unwrap_or_default();
         let watch = match (std::mem::take(&mut self.watch), has_failed) {
-            (WatchState::Failed, _) | (_, true) => {
+            (WatchState::Unread(..) | WatchState::Failed, _) | (_, true) => {
                 return Err(error("EXECABORT Transaction discarded because of previous errors."));
             }
             (WatchState::Key(database, _), _) if database != self.database => {
@@ -250,13 +252,15 @@ impl Session {
     async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
         let first = match &self.watch {
             WatchState::Key(database, watch) => (*database, &watch.key),
+            WatchState::Unread(database, key) => (*database, key),
             WatchState::Nothing | WatchState::Failed => (self.database, &keys[0]),
         };
         if keys.iter().any(|key| (self.database, key) != first) {
+            self.watch = WatchState::Failed;
             return Err(refusal("only one key can be watched"));
         }
-        // After a failure, this is the caller's next attempt.
-        if !matches!(self.watch, WatchState::Key(..)) {
+        if matches!(self.watch, WatchState::Nothing | WatchState::Unread(..)) {
+            self.watch = WatchState::Unread(self.database, keys[0].clone());
             let (version, _) = transaction::observe(&self.queues()?, &keys[0]).await?;
             self.watch = WatchState::Key(self.database, Watch { key: keys[0].clone(), version });
         }

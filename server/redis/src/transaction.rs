@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
 use crate::{
-    BUFFER_BYTES_MAX,
+    BUFFER_BYTES_MAX, KEY_BYTES_MAX,
     commands::{Command, Keys, delete},
     queue::{Budget, Done, Failure, Guard, Queues, Step, TURN, Version, Work},
     reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
@@ -38,6 +38,11 @@ impl Plan {
     pub(crate) fn of_command(request: &[Bytes]) -> Result<Self, Reply> {
         let (command, arguments) = (Command::of(request)?, &request[1..]);
         let step = |arguments: &[Bytes]| Step::Command(command.handler, arguments.to_vec());
+        // Otherwise the command would fail only after its other keys have changed.
+        if let Some(part) = command.parts(arguments).find(|part| !(1..=KEY_BYTES_MAX).contains(&part[0].len())) {
+            let bytes = part[0].len();
+            return Err(refusal(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}; nothing was changed")));
+        }
         let steps = match command.keys {
             Keys::None => vec![(None, step(arguments))],
             _ => command.parts(arguments).map(|part| (Some(part[0].clone()), step(&part[1..]))).collect(),
@@ -174,7 +179,7 @@ impl Outcome {
         match self.failure {
             None => Ok(()),
             Some(reply) if !self.may_have_written || reply.message().starts_with("INDOUBT") => Err(reply),
-            Some(reply) => Err(in_doubt(&reply.message())),
+            Some(reply) => Err(in_doubt(&format!("for one of its keys, {}", reply.message()))),
         }
     }
 }

@@ -8,8 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use prometheus_client::metrics::gauge::Gauge;
 use quorate::{Client, Url};
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::{Mutex, Semaphore},
+    time::timeout,
+};
 
 use crate::{
     Config,
@@ -20,6 +24,9 @@ use crate::{
 /// The maximum number of clients. Each has an I/O thread, and a connection to every node.
 const USERS_MAX: usize = 64;
 
+/// The maximum number of clients that connect at once, so that a flood of wrong tokens can't start a flood of threads.
+const CONNECTING_MAX: usize = 16;
+
 /// How long the error for callers without a token is cached before the cluster is asked again.
 const FAILURE_KEPT: Duration = Duration::from_secs(1);
 
@@ -28,8 +35,11 @@ pub(crate) const CLIENT_NAME: &str = concat!("quorate-redis/", env!("CARGO_PKG_V
 pub(crate) struct Users {
     /// The clients by token. The empty token stands for callers that send none.
     known: RefCell<HashMap<String, Rc<User>>>,
-    /// Makes clients connect one at a time, so that a flood of wrong tokens can't start a flood of threads.
-    connecting: Mutex<()>,
+    /// Callers with the same token take turns. A refusal waits for every node, even a frozen one, so they must not
+    /// hold up other tokens.
+    turns: RefCell<HashMap<String, Rc<Mutex<()>>>>,
+    connecting: Semaphore,
+    buffered_bytes: Gauge,
     last_anonymous_failure: RefCell<Option<(Instant, Reply)>>,
 }
 
@@ -38,8 +48,14 @@ pub(crate) struct User {
 }
 
 impl Users {
-    pub(crate) fn new() -> Self {
-        Self { known: RefCell::default(), connecting: Mutex::new(()), last_anonymous_failure: RefCell::default() }
+    pub(crate) fn new(buffered_bytes: Gauge) -> Self {
+        Self {
+            known: RefCell::default(),
+            turns: RefCell::default(),
+            connecting: Semaphore::new(CONNECTING_MAX),
+            buffered_bytes,
+            last_anonymous_failure: RefCell::default(),
+        }
     }
 
     /// The user of callers without a token, if the cluster is known to admit them.
@@ -48,19 +64,33 @@ impl Users {
     }
 
     pub(crate) async fn log_in(&self, config: &Config, token: &str) -> Result<Rc<User>, Reply> {
-        let known = || match &*self.last_anonymous_failure.borrow() {
+        if let Some(result) = self.recall(token) {
+            return result;
+        }
+        let turn = Rc::clone(self.turns.borrow_mut().entry(token.to_owned()).or_default());
+        let result = self.connect(config, token, &turn).await;
+        // The other reference is the map's.
+        if Rc::strong_count(&turn) == 2 {
+            self.turns.borrow_mut().remove(token);
+        }
+        result
+    }
+
+    /// The result of an earlier login, if it still holds.
+    fn recall(&self, token: &str) -> Option<Result<Rc<User>, Reply>> {
+        match &*self.last_anonymous_failure.borrow() {
             Some((failed_at, reply)) if token.is_empty() && failed_at.elapsed() < FAILURE_KEPT => {
                 Some(Err(reply.clone()))
             }
             _ => self.find(token).map(Ok),
-        };
-        if let Some(known) = known() {
-            return known;
         }
-        let turn = timeout(config.timeout, self.connecting.lock()).await;
-        let _turn = turn.map_err(|_| try_again("too many callers are logging in"))?;
-        if let Some(known) = known() {
-            return known;
+    }
+
+    async fn connect(&self, config: &Config, token: &str, turn: &Mutex<()>) -> Result<Rc<User>, Reply> {
+        let waited = timeout(config.timeout, async { (turn.lock().await, self.connecting.acquire().await) }).await;
+        let _guards = waited.map_err(|_| try_again("too many callers are logging in"))?;
+        if let Some(result) = self.recall(token) {
+            return result;
         }
         let builder =
             Client::builder().parsed_url(without_credentials(&config.url)).timeout(config.timeout).name(CLIENT_NAME);
@@ -83,7 +113,7 @@ impl Users {
         if known.len() >= USERS_MAX {
             return Err(error(format!("ERR this proxy serves at most {USERS_MAX} tokens at a time")));
         }
-        let queues = |bucket| Rc::new(Queues::new(&client, bucket, config.timeout));
+        let queues = |bucket| Rc::new(Queues::new(&client, bucket, config.timeout, self.buffered_bytes.clone()));
         let databases = config.databases.iter().map(|(number, database)| (*number, queues(&database.bucket))).collect();
         Ok(Rc::clone(known.entry(token.to_owned()).or_insert(Rc::new(User { databases }))))
     }

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
+from select import select
 
 import pytest
 from cluster import Cluster, binary, free_port
@@ -67,6 +68,9 @@ def test_what_is_not_atomic_is_refused_counted_and_logged(proxy, call):
     ):
         assert call(*command).code == "ERR", command
     assert call.pipeline([["MULTI"], ["SET", "a", 1], ["EXEC"]])[-1].code == "EXECABORT", "its WATCH was refused"
+    again = [["WATCH", "a"], ["WATCH", "b"], ["WATCH", "a"], ["MULTI"], ["SET", "a", 1], ["EXEC"]]
+    assert call.pipeline(again)[-1].code == "EXECABORT", "a change before the last WATCH would go unnoticed"
+    assert call.pipeline([["SET", "a", 1], ["DEL", "a", ""], ["DEL", "a"]])[2] == 1
     assert call.pipeline([["WATCH", "a"], ["MULTI"], ["SET", "b", 1], ["EXEC"]])[-1].code == "ERR"
     assert call.pipeline([["DBSIZE"], ["SELECT", 0], ["DBSIZE"]]) == [0, "OK", 0]
     counts = [proxy.metric(f'refusals_total{{command="{name}"}}') for name in ("lpush", "exec", "set")]
@@ -93,6 +97,37 @@ def test_native_clients_share_strings_and_break_watches(cluster, call):
 def test_a_value_past_the_limit_fails_alone(call):
     replies = call.pipeline([["SET", "k", "a"], ["APPEND", "k", "x" * 2**20], ["APPEND", "k", "b"], ["GET", "k"]])
     assert (replies[0], replies[1].code, replies[2:]) == ("OK", "ERR", [2, b"ab"])
+
+
+def test_a_refused_transaction_does_not_hide_the_key_from_its_round(cluster, proxy, call):
+    call("SET", "k", 1000)
+    with proxy.connect() as first, proxy.connect() as last:
+        call.pipeline([["MULTI"], ["SET", "k", "x" * 2**20], *[["GET", "k"]] * 33])
+        # The first command occupies the key's queue, so the other two share a round. Each PING shows that the command
+        # behind it has arrived.
+        with cluster.nodes[0].frozen():
+            first.socket.sendall(encode(["PING"]) + encode(["GET", "k"]))
+            assert first.reply() == "PONG"
+            call.socket.sendall(encode(["EXEC"]))
+            assert last("PING") == "PONG"
+            last.socket.sendall(encode(["PING"]) + encode(["INCR", "k"]))
+            assert last.reply() == "PONG"
+        assert "32 MiB" in call.reply().text
+        assert (first.reply(), last.reply()) == (b"1000", 1001)
+
+
+def test_replies_that_wait_in_pipelines_count_against_the_memory_limit(proxy, call):
+    call("SET", "k", "x" * 2**20)
+    with ExitStack() as stack:
+        # Each has 32 MiB of unread replies, and 64 more in its pipeline.
+        for _ in range(8):
+            stack.enter_context(proxy.connect()).socket.sendall(encode(["GET", "k"]) * 128)
+        wait_until(
+            lambda: proxy.metric('refusals_total{command="buffers"}') + proxy.metric('failures_total{code="oom"}')
+        )
+        assert proxy.metric("buffered_bytes") < 550 * 2**20
+        assert call.pipeline([["SET", "small", 1], ["GET", "small"]]) == ["OK", b"1"]
+    wait_until(lambda: proxy.metric("buffered_bytes") == 0)
 
 
 def test_a_scan_continues_at_any_proxy_and_flushdb_honors_protection(cluster, call):
@@ -141,7 +176,7 @@ def test_requests_replies_and_connections_are_bounded(cluster, proxy, call):
     assert call.pipeline([["ECHO", "x" * 2**20]] * 24) == [b"x" * 2**20] * 24
     call.socket.sendall(encode(["GET", "k"]) * 200)
     wait_until(lambda: proxy.metric("buffered_bytes") > 30 * 2**20)
-    assert proxy.metric("buffered_bytes") < 34 * 2**20
+    assert proxy.metric("buffered_bytes") < (32 + 64 + 2) * 2**20
     assert all(len(call.reply()) == 2**20 for _ in range(200))
 
     with Proxy(cluster.endpoints, *DATABASES, "--max-connections=1", "--no-scripts") as small, small.connect() as first:
@@ -231,6 +266,22 @@ def test_callers_have_their_own_rights_and_may_need_tls(tmp_path):
         # Without a token of its own, it can't check its bucket at startup.
         with Proxy(cluster.endpoints, "--database=0=plain") as unchecked, unchecked.connect() as call:
             assert "not a strong bucket" in call.pipeline([["AUTH", root], ["SET", "k", 1, "NX"]])[1].text
+
+
+@pytest.mark.long
+def test_a_wrong_token_does_not_hold_up_other_logins_while_a_node_is_frozen():
+    with Cluster(3) as cluster, ExitStack() as stack:
+        create_buckets(cluster, "ordered", "loose")
+        root = quorate(cluster, "auth add root --operator")
+        proxy = stack.enter_context(Proxy(cluster.endpoints, *DATABASES, timeout="10s"))
+        wrong, right = (stack.enter_context(proxy.connect()) for _ in range(2))
+        wait_until(lambda: getattr(wrong("AUTH", "stale"), "code", None) == "WRONGPASS")
+        with cluster.nodes[0].frozen():
+            wrong.socket.sendall(encode(["AUTH", "stale"]))
+            proxy.fetch("/health/live")
+            assert right("AUTH", root) == "OK"
+            assert not select([wrong.socket], [], [], 0)[0], "the refusal came first"
+            assert wrong.reply().code == "WRONGPASS"
 
 
 def test_a_load_for_the_proxy_keeps_strings_and_binary_hashes(cluster, call):

@@ -3,10 +3,11 @@
 -- The time limit is a hook, which can't interrupt a C function. So those that can run long without allocating are wrapped.
 
 local check, refuse, call, sha1 = ...
-local find, format, gsub, rep = string.find, string.format, string.gsub, string.rep
+local find, format, gsub, rep, sub = string.find, string.format, string.gsub, string.rep, string.sub
 
 -- About a third of a second of backtracking, or of moving elements.
 local STEPS_MAX = 1e8
+local PATTERN_BYTES_MAX = 65536
 
 local function refuse_change() error("Attempt to modify a readonly table", 2) end
 
@@ -14,6 +15,7 @@ local function read_only(fields, on_missing)
   return setmetatable({}, {
     __index = function(_, name) return fields[name] or on_missing(name) end,
     __newindex = refuse_change,
+    __pairs = function() return function(_, name) return next(fields, name) end end,
   })
 end
 
@@ -52,7 +54,15 @@ local function parse(value)
 end
 
 local function as_float(value, base)
-  local number = base and base ~= 10 and tonumber(as_text(value), base) or (not base or base == 10) and parse(value)
+  local number
+  base = base and tonumber(base) or 10
+  if base == 10 then
+    number = parse(value)
+  elseif base == 16 then
+    number = find(as_text(value), "^%s*%w+%s*$") and parse((gsub(gsub(as_text(value), "0[xX]", "", 1), "%w", "0x%0", 1)))
+  else
+    number = tonumber(as_text(value), base)
+  end
   return number and number * 1.0 or nil
 end
 
@@ -62,25 +72,28 @@ end
 
 -- Strings ------------------------------------------------------------------------------------------------------------
 
--- Each repetition in a pattern can end at any position, and each option doubles the paths.
-local function check_pattern(subject, pattern, is_plain, replacement)
+-- Each repetition in a pattern can end at any position, unless it is greedy and last, and each option doubles the paths.
+local function check_pattern(subject, pattern, is_plain)
   check()
   local steps = (#subject + 1.0) * (#pattern + 1)
   if not is_plain then
-    local bare = gsub(gsub(pattern, "%%[b1-9]", "*"), "%%.", "")
+    if #pattern > PATTERN_BYTES_MAX then refuse("the script's pattern is too long") end
+    local bare = gsub(pattern, "%%(.)", function(class)
+      if find("gGzZ", class, 1, true) then refuse("the class %" .. class .. " is not available in patterns") end
+      return find(class, "[b1-9]") and "-" or "x"
+    end)
+    bare = gsub(bare, "[*+]%)?$", "")
     local choices = select(2, gsub(bare, "[*+-]", "")) + (find(pattern, "^^") and 0 or 1)
     for count = 2, choices do
       steps = steps * (#subject + count) / count
     end
     steps = steps * 2 ^ select(2, gsub(bare, "?", ""))
   end
-  if steps + (#subject + 1.0) * (type(replacement) == "string" and #replacement or 0) > STEPS_MAX then
-    refuse("the script's pattern could take too long on a string of this length")
-  end
+  if steps > STEPS_MAX then refuse("the script's pattern could take too long on a string of this length") end
 end
 
 local function as_index(value)
-  return type(value) == "number" and truncated(value) or value
+  return truncated(tonumber(value or false)) or value
 end
 
 local strings = pick(string, "char")
@@ -95,21 +108,47 @@ for name, original in pairs(pick(string, "find match")) do
   end
 end
 
+-- Yields the start, the end and the captures of each match. Unlike 5.4, it finds an empty match right after another.
+local function matches(subject, pattern)
+  check_pattern(subject, pattern)
+  local at = 1
+  return function()
+    local first, last = find(subject, pattern, at)
+    if not first then return nil end
+    at = find(pattern, "^^") and #subject + 2 or math.max(first, last) + 1
+    return first, last, { string.match(subject, pattern, first) }
+  end
+end
+
 function strings.gmatch(subject, pattern)
-  subject, pattern = as_text(subject), as_text(pattern)
   -- Here `^` is no anchor.
-  check_pattern(subject, " " .. pattern)
-  return string.gmatch(subject, pattern)
+  local next_match = matches(as_text(subject), (gsub(as_text(pattern), "^^", "%%^")))
+  return function()
+    local _, _, captures = next_match()
+    return table.unpack(captures or {})
+  end
+end
+
+local function replacement_of(replacement, whole, captures)
+  if type(replacement) == "table" then return replacement[captures[1]] end
+  if type(replacement) ~= "string" then return (replacement(table.unpack(captures))) end
+  return (gsub(replacement, "%%(.)", function(name)
+    if not find(name, "%d") then return name end
+    return name == "0" and whole or as_text(captures[tonumber(name)]) or error("invalid capture index")
+  end))
 end
 
 function strings.gsub(subject, pattern, replacement, count)
-  subject, pattern, replacement = as_text(subject), as_text(pattern), as_text(replacement)
-  check_pattern(subject, pattern, false, replacement)
-  local function replace(...)
-    if type(replacement) == "table" then return as_text(replacement[...]) end
-    return as_text((replacement(...)))
+  subject, replacement, count = as_text(subject), as_text(replacement), as_index(count) or math.huge
+  local pieces, copied, replaced = {}, 0, 0
+  for first, last, captures in matches(subject, as_text(pattern)) do
+    if replaced >= count then break end
+    local whole = sub(subject, first, last)
+    pieces[#pieces + 1] = sub(subject, copied + 1, first - 1)
+    pieces[#pieces + 1] = as_text(replacement_of(replacement, whole, captures) or whole)
+    copied, replaced = last, replaced + 1
   end
-  return gsub(subject, pattern, type(replacement) == "string" and replacement or replace, as_index(count))
+  return table.concat(pieces) .. sub(subject, copied + 1), replaced
 end
 
 function strings.rep(subject, count)
@@ -117,10 +156,13 @@ function strings.rep(subject, count)
 end
 
 function strings.format(template, ...)
+  template = as_text(template)
   local arguments, at = table.pack(...), 0
   for kind in string.gmatch(template, "%%[-+ #%d.]?[-+ #%d.]?[%d.]?[%d.]?[%d.]?[%d.]?(.)") do
     at = kind == "%" and at or at + 1
-    if kind == "s" or kind == "q" then
+    if kind == "q" then
+      refuse("the format %q is not available in scripts")
+    elseif kind == "s" then
       arguments[at] = as_text(arguments[at])
     elseif find("cdiouxX", kind, 1, true) then
       arguments[at] = truncated(tonumber(arguments[at] or false))
@@ -163,9 +205,26 @@ function tables.concat(list, separator, first, last)
   return table.concat(texts, as_text(separator))
 end
 
-local mathematics = pick(math, "abs acos asin atan cos deg exp fmod huge log max min modf pi rad random sin sqrt tan")
-function mathematics.ceil(number) return math.ceil(number) + 0.0 end
-function mathematics.floor(number) return math.floor(number) + 0.0 end
+local function as_number(value)
+  return as_float(value) or error("number expected, got " .. type(value), 3)
+end
+
+local mathematics = pick(math, "huge modf pi")
+for name, original in pairs(pick(math, "abs acos asin atan ceil cos deg exp floor log rad sin sqrt tan")) do
+  mathematics[name] = function(number) return original(as_number(number)) + 0.0 end
+end
+-- The originals would compare strings as text.
+for name, original in pairs(pick(math, "max min")) do
+  mathematics[name] = function(...)
+    local numbers = table.pack(...)
+    for index = 1, numbers.n do numbers[index] = as_number(numbers[index]) end
+    return original(table.unpack(numbers))
+  end
+end
+function mathematics.fmod(dividend, divisor) return math.fmod(as_number(dividend), as_number(divisor)) end
+function mathematics.random(low, high)
+  return low and math.random(high and as_index(low) or 1, as_index(high or low)) + 0.0 or math.random()
+end
 function mathematics.pow(base, exponent) return base ^ exponent end
 function mathematics.log10(number) return math.log(number, 10) end
 
@@ -190,7 +249,7 @@ local redis = library("redis", {
 })
 
 local function unless_out_of_memory(is_ok, result, ...)
-  if not is_ok and result == "not enough memory" then refuse("the script needs too much memory; nothing was changed") end
+  if not is_ok and result == "not enough memory" then refuse("the script needs too much memory; it changed nothing") end
   return is_ok, result, ...
 end
 
@@ -210,7 +269,7 @@ function globals.tostring(value) return tostring(as_text(value)) end
 globals.tonumber = as_float
 
 local environment = read_only(globals, function(name)
-  refuse("the script uses the global '" .. tostring(name) .. "', which does not exist here; nothing was changed")
+  refuse("the script uses the global '" .. tostring(name) .. "', which does not exist here; it changed nothing")
 end)
 
 return environment, function(script, keys, arguments) return unless_out_of_memory(pcall(script, keys, arguments, join)) end

@@ -4,9 +4,12 @@
 //!
 //! In 5.4, `..` prints that as `5.0` where 5.1 prints `5`. No metamethod is consulted for two strings or numbers, so
 //! `a .. b` becomes `a .. JOIN .. b`. `JOIN` is a table, whose metamethod formats its neighbors.
+//!
+//! 5.1 ignores the backslash of an unknown escape sequence, such as `\x`, so that is removed.
 
-/// Inserted on the script's first line, so that line numbers in errors stay correct.
-const PROLOGUE: &[u8] = b"local KEYS, ARGV, __join = ...; ";
+/// Inserted on the script's first line, so that line numbers in errors stay correct. The function hides the arguments.
+const PROLOGUE: &[u8] = b"local KEYS, ARGV, __join = ...; return (function(...) ";
+const EPILOGUE: &[u8] = b"\nend)()";
 const JOINED: &[u8] = b" .. __join .. ";
 
 /// Returns the adapted script, or `None` if it names a variable through which it could keep state for later runs.
@@ -14,14 +17,27 @@ pub(super) fn adapt(mut text: &[u8]) -> Option<Vec<u8>> {
     let mut adapted = PROLOGUE.to_vec();
     while !text.is_empty() {
         let (token, rest) = text.split_at(token_length(text).min(text.len()));
-        if matches!(token, b"_ENV" | b"__join") {
-            return None;
+        match token {
+            b"_ENV" | b"__join" => return None,
+            b".." => adapted.extend_from_slice(JOINED),
+            [b'"' | b'\'', ..] => copy_string(token, &mut adapted),
+            _ => adapted.extend(token.iter().chain(float_suffix(token))),
         }
-        adapted.extend_from_slice(if token == b".." { JOINED } else { token });
-        adapted.extend_from_slice(float_suffix(token));
         text = rest;
     }
+    adapted.extend_from_slice(EPILOGUE);
     Some(adapted)
+}
+
+fn copy_string(token: &[u8], adapted: &mut Vec<u8>) {
+    let mut bytes = token.iter().copied();
+    while let Some(byte) = bytes.next() {
+        let escaped = if byte == b'\\' { bytes.next() } else { None };
+        if escaped.is_none_or(|it| it.is_ascii_digit() || b"abfnrtv\\\"'\r\n".contains(&it)) {
+            adapted.push(byte);
+        }
+        adapted.extend(escaped);
+    }
 }
 
 /// What makes a token a float, if it is an integer.

@@ -1,8 +1,11 @@
 //! Converts between replies and Lua values, by Redis's rules for RESP2.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use mlua::{Lua, MultiValue, Table, Value};
 
+use super::out_of_time;
 use crate::{
     BUFFER_BYTES_MAX,
     reply::{Reply, TOO_LARGE, error, refusal},
@@ -48,9 +51,9 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
 }
 
 /// Converts a script's result to a reply.
-pub(super) fn from_lua(value: &Value) -> Reply {
+pub(super) fn from_lua(value: &Value, deadline: Instant) -> Reply {
     let mut spare_bytes = BUFFER_BYTES_MAX;
-    convert(value, 0, &mut spare_bytes).unwrap_or_else(|refused| refused)
+    convert(value, 0, &mut spare_bytes, deadline).unwrap_or_else(|refused| refused)
 }
 
 /// Converts an error that a script has raised to a reply.
@@ -63,13 +66,14 @@ pub(super) fn from_error(thrown: &Value) -> Reply {
     }
 }
 
-fn convert(value: &Value, depth: usize, spare_bytes: &mut usize) -> Result<Reply, Reply> {
+fn convert(value: &Value, depth: usize, spare_bytes: &mut usize, deadline: Instant) -> Result<Reply, Reply> {
     let reply = match value {
         Value::Boolean(true) => Reply::Integer(1),
         Value::Integer(number) => Reply::Integer(*number),
         Value::Number(number) => Reply::Integer(*number as i64),
         Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Table(_) if depth == DEPTH_MAX => return Err(refusal("the script's result is nested too deeply")),
+        Value::Table(_) if Instant::now() > deadline => return Err(out_of_time()),
         Value::Table(table) => match (text_of(table, "err"), text_of(table, "ok")) {
             (Some(text), _) => error(text),
             (None, Some(text)) => Reply::Status(text.into()),
@@ -80,7 +84,9 @@ fn convert(value: &Value, depth: usize, spare_bytes: &mut usize) -> Result<Reply
             }
             (None, None) => {
                 let items = table.sequence_values::<Value>().map_while(Result::ok);
-                Reply::Array(items.map(|item| convert(&item, depth + 1, spare_bytes)).collect::<Result<_, _>>()?)
+                Reply::Array(
+                    items.map(|item| convert(&item, depth + 1, spare_bytes, deadline)).collect::<Result<_, _>>()?,
+                )
             }
         },
         _ => Reply::Null,
