@@ -1,7 +1,7 @@
 """Histories through three proxies are linearizable while nodes and proxies are killed, frozen and cut off.
 
 Clients append unique marks, so a key's final value is the only possible order of its writes, and each read names
-its place in that order.
+its place in that order. Each node and each proxy has a network namespace of its own, so this needs root.
 """
 
 import os
@@ -15,15 +15,30 @@ from contextlib import ExitStack, suppress
 from itertools import count
 
 import pytest
-from cluster import binary
-from redis_proxy import Error, Proxy
+from distant_sites import BridgedSites, SiteCluster
+from redis_proxy import Error, Proxy, create_buckets
 from redis_server import wait_until
 
-from quorate.testing import LocalCluster
-
+NODES, PROXIES = ["east", "west", "north"], ["proxy0", "proxy1", "proxy2"]
 KEYS = ["a", "b", "c"]
 MARK_BYTES = 8
 SCRIPT = "local value = (redis.call('GET', KEYS[1]) or '') .. ARGV[1] redis.call('SET', KEYS[1], value) return #value"
+
+
+class SiteProxy(Proxy):
+    """A proxy that its callers still reach when its site is cut off."""
+
+    def __init__(self, sites, site, endpoints):
+        super().__init__(endpoints, "--database=0=data", timeout="1s")
+        self.sites, self.site = sites, site
+
+    def start(self):
+        with self.sites.inside(self.site):
+            super().start()
+
+    def connect(self):
+        with self.sites.inside(self.site):
+            return super().connect()
 
 
 def append(call, key, mark, way):
@@ -88,38 +103,48 @@ def test_the_check_finds_a_stale_read():
         check([write, ("a", None, 2.5, 3, b"")], mark)
 
 
+def inject_faults(sites, node, proxy):
+    """Each fault outlasts the proxies' timeout."""
+    # In the last partition, no proxy reaches a majority.
+    for side in ([proxy.site], [proxy.site, node.site], [node.site], [*PROXIES, node.site]):
+        sites.cut(*side)
+        time.sleep(1.5)
+        sites.heal()
+        time.sleep(1)
+    proxy.process.send_signal(signal.SIGSTOP)
+    with node.frozen():
+        time.sleep(1.5)
+    proxy.process.send_signal(signal.SIGCONT)
+    time.sleep(1)
+    node.kill()
+    proxy.kill()
+    time.sleep(1.5)
+    node.start()
+    proxy.start()
+    node.wait()
+
+
 @pytest.mark.long
 def test_histories_are_linearizable_under_faults():
-    cluster = LocalCluster(3, buckets={"data": "strong"}, settings={"busy_poll": False}, executable=binary())
-    with cluster, ExitStack() as stack, ThreadPoolExecutor(9) as pool:
-        proxies = [stack.enter_context(Proxy(cluster.endpoints, "--database=0=data", timeout="1s")) for _ in range(3)]
-        stop = threading.Event()
+    with ExitStack() as stack:
+        sites = stack.enter_context(BridgedSites([*NODES, *PROXIES]))
+        cluster = stack.enter_context(SiteCluster(sites, dict.fromkeys(NODES, 1)))
+        with sites.inside(PROXIES[0]):
+            create_buckets(cluster, "data")
+        proxies = [stack.enter_context(SiteProxy(sites, site, cluster.endpoints)) for site in PROXIES]
+        pool, stop = stack.enter_context(ThreadPoolExecutor(9)), threading.Event()
         clients = [pool.submit(client, number, proxies, stop) for number in range(9)]
         try:
             for turn in range(max(3, round(9 * float(os.environ.get("QUORATE_PROOF", "1"))))):
-                node, others, proxy = turn % 3, [(turn + 1) % 3, (turn + 2) % 3], proxies[turn % 3]
-                # In the second partition, the proxies reach no majority.
-                for side in (1, 0):
-                    cluster.partition([[node], others], clients=side)
-                    time.sleep(1.5)
-                cluster.heal()
-                for fail, recover in ((cluster.pause, cluster.resume), (cluster.kill, cluster.restart)):
-                    time.sleep(1)
-                    proxy.process.send_signal(signal.SIGSTOP)
-                    fail(node)
-                    time.sleep(1.5)
-                    proxy.process.send_signal(signal.SIGCONT)
-                    recover(node)
-                proxy.kill()
-                proxy.start()
+                inject_faults(sites, cluster.nodes[turn % 3], proxies[(turn + turn // 3) % 3])
         finally:
             stop.set()
             for proxy in proxies:
                 proxy.process.send_signal(signal.SIGCONT)
         history = [operation for it in clients for operation in it.result()]
-        with proxies[0].connect() as call:
-            for key in KEYS:
-                wait_until(lambda key=key: isinstance(call("APPEND", key, ""), int))
+        for key, proxy in zip(KEYS, proxies, strict=True):
+            with proxy.connect() as call:
+                wait_until(lambda call=call, key=key: isinstance(call("APPEND", key, ""), int))
                 check([it for it in history if it[0] == key], call("GET", key))
     outcomes = Counter(getattr(it[-1], "code", "OK") for it in history)
     print(outcomes)
