@@ -58,8 +58,12 @@ BACKUP_SECONDS = 60 if IS_FULL else 10
 # How long a backup waits for nodes before it fails, and a feed before it resets. Every fault is shorter.
 PATIENCE_SECONDS = 60
 NODES = {"eu": ["eu1", "eu2", "eu3", "eu4"], "us": ["us1", "us2", "us3"]}
-# Small buffers fill early, so that later growth is a leak.
-SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 << 20}
+# Small buffers fill early, so that later growth is a leak. `max_bytes` keeps the journals small, which would otherwise
+# grow to hold the busiest two minutes so far.
+SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 << 20, "max_bytes": 256 << 20}
+# As on a node with little memory. With huge pages, resident memory is ten times the live heap, and drifts by more than
+# a leak would add.
+ALLOCATOR = {"MIMALLOC_ALLOW_THP": "0", "MIMALLOC_PURGE_DELAY": "10"}
 CLOCK_FAULTS = ("step clock", "restart with wrong clock")
 FAULTS = (*CLOCK_FAULTS, "kill", "freeze", "cut off node", "cut off node with clients", "cut off region", "replace")
 YEAR = 365 * 86_400
@@ -192,7 +196,9 @@ class Mirror:
 
 
 @pytest.mark.parametrize("version", RELEASES)
-def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path, version):
+def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path, monkeypatch, version):
+    for name, value in ALLOCATOR.items():
+        monkeypatch.setenv(name, value)
     release, certs, location = old_release(version), tmp_path / "certs", tmp_path / "backups"
     subprocess.run(
         [binary(), "certs", "create-ca", "--dir", certs], env=backdating(tmp_path), check=True, capture_output=True
