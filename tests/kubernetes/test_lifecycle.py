@@ -105,6 +105,33 @@ def test_applied_manifests_move_the_data_before_a_pod_stops(release: Release) ->
     release.verify()
 
 
+def test_the_redis_proxy_serves_a_cluster_with_tls_and_users(release: Release) -> None:
+    release.add_certificates()
+    release.install("tlsSecret=tls")
+    release.add_operator()
+    release.quorate("bucket", "create", "sessions", "--conflict-rule=strong")
+    token = release.quorate("auth", "add", "shop", "--read=sessions", "--write=sessions").strip()
+    host = f"quorate-redis.{release.namespace}.svc.cluster.local"
+    release.kubernetes.run(binary(), "certs", "create-node", "redis", host, "--dir", release.folder)
+    release.add_secret("redis", {f"tls.{end}": (release.folder / f"redis.{end}").read_text() for end in ("crt", "key")})
+    release.upgrade("redis.databases[0]=0=sessions\\,independent-keys,redis.tlsSecret=redis")
+
+    anonymous = ["redis-cli", "-h", host, "--tls", "--cacert", str(release.folder / "ca.crt")]
+    shop = [*anonymous, "--no-auth-warning", "--pass", token]
+    wait_until("the Service has endpoints", lambda: release.kubernetes.attempt(*shop, "PING").stdout == "PONG\n")
+    assert release.kubernetes.run(*shop, "MSET", "a", "1", "b", "2") == "OK\n"
+    assert release.kubernetes.run(*anonymous, "GET", "a").startswith("NOAUTH")
+    assert release.quorate("kv", "get", "b", "--bucket=sessions").strip() == "2"
+
+    # The proxies find the nodes at their new addresses.
+    release.replace_pods()
+    release.wait_for_pods(3)
+    for _ in range(10):
+        wait_until("a proxy reads", lambda: release.kubernetes.attempt(*shop, "GET", "a").stdout == "1\n")
+    proxies = ("get", "pods", "--selector=app.kubernetes.io/component=redis")
+    assert release.kubectl(*proxies, "--output=jsonpath={.items[*].status.containerStatuses[0].restartCount}") == "0 0"
+
+
 def nodes(*suffixes: str) -> dict[str, str]:
     return {f"quorate-{suffix}": "zone-a" for suffix in suffixes}
 

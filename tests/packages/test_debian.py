@@ -21,8 +21,8 @@ class System:
     def shell(self, script: str, code: int | None = 0) -> str:
         return self._container.execute("sh", "-ec", script, code=code).stdout.strip()
 
-    def service(self, field: str) -> str:
-        return self.shell(f"systemctl show quorate --value --property {field}")
+    def service(self, field: str, unit: str = "quorate") -> str:
+        return self.shell(f"systemctl show {unit} --value --property {field}")
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def system(package: Path, tmp_path: Path) -> Iterator[System]:
         system.shell("rm -f /usr/sbin/policy-rc.d; dpkg --no-triggers --install /quorate.deb")
         yield system
     finally:
-        print(container.execute("journalctl", "--no-pager", "--lines=40", "--unit=quorate", code=None).stdout)
+        print(container.execute("journalctl", "--no-pager", "--lines=40", "--unit=quorate*", code=None).stdout)
         container.remove()
 
 
@@ -143,10 +143,44 @@ def test_an_invalid_configuration_does_not_cause_a_restart_loop(system: System) 
     assert (system.service("ActiveState"), system.service("ExecMainStatus")) == ("failed", "2")
 
 
-def test_systemd_rates_the_service_as_hardened() -> None:
+def test_the_redis_proxy_runs_as_the_guide_says_without_access_to_the_node(system: System) -> None:
+    require("redis-cli")
+    unit, settings = "quorate-redis", 'REDIS_OPTIONS="--database 0=sessions"\nQUORATE_ENDPOINTS=127.0.0.1:7601'
+    assert system.shell(f"systemd-analyze verify --man=no {unit}.service 2>&1") == ""
+    # Without an error number, a forbidden system call kills the proxy instead of failing silently.
+    drop_in = "[Service]\nSystemCallErrorNumber="
+    system.shell(f"cd /etc/systemd/system; mkdir {unit}.service.d; echo '{drop_in}' > {unit}.service.d/test.conf")
+    system.shell(f"echo '{settings}' > /etc/default/{unit}; systemctl daemon-reload")
+    system.shell("systemctl start quorate; quorate bucket create sessions --conflict-rule strong --timeout 30s")
+    system.shell(f"systemctl enable --now {unit}")
+    until("the proxy listens", lambda: system.shell("redis-cli ping", code=None) == "PONG")
+    assert system.shell("redis-cli eval \"return redis.call('set', KEYS[1], 'hello')\" 1 greeting") == "OK"
+    assert system.shell("quorate kv get greeting --bucket sessions") == "hello"
+
+    process = system.service("MainPID", unit)
+    user = system.shell(f"stat -c %u /proc/{process}")
+    assert user not in ("0", system.shell("id -u quorate"))
+    for path in ("/etc/quorate/secret", "/var/lib/quorate"):
+        system.shell(f"test -e {path}; setpriv --reuid={user} --regid={user} --clear-groups test ! -r {path}")
+
+    # It may start before the node does, as after a reboot.
+    system.shell(f"systemctl stop quorate; systemctl restart {unit}")
+    until("the proxy has failed to reach the node", lambda: system.service("NRestarts", unit) != "0")
+    system.shell("systemctl start quorate")
+    until("the proxy serves", lambda: system.shell("redis-cli get greeting", code=None) == "hello")
+    system.shell(f"systemctl stop {unit}")
+    assert (system.service("Result", unit), system.service("ExecMainStatus", unit)) == ("success", "0")
+
+    system.shell(f"sed -i s/sessions/absent/ /etc/default/{unit}; systemctl start {unit}")
+    until("the proxy has given up", lambda: system.service("ActiveState", unit) == "failed")
+    assert system.service("ExecMainStatus", unit) == "2"
+
+
+@pytest.mark.parametrize("unit", ["quorate.service", "quorate-redis.service"])
+def test_systemd_rates_the_service_as_hardened(unit: str) -> None:
     require("systemd-analyze")
     # The threshold is in tenths of the exposure level, which ranges from 0 to 10.
-    run("systemd-analyze", "security", "--offline=true", "--threshold=20", ROOT / "deploy/systemd/quorate.service")
+    run("systemd-analyze", "security", "--offline=true", "--threshold=20", ROOT / "deploy/systemd" / unit)
 
 
 def test_lintian_reports_no_errors(package: Path) -> None:

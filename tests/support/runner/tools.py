@@ -31,6 +31,7 @@ KUBERNETES = {
     "iptables": "iptables",
     "openssl": "openssl",
     "pgrep": "procps",
+    "redis-cli": "redis-tools",
     "runc": "runc",
 }
 # By language, for tests/clients/redis_libraries.
