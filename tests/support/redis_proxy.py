@@ -102,7 +102,8 @@ class Proxy:
         self._log.close()
 
     def start(self) -> None:
-        self.process = subprocess.Popen(self.command, env={}, stderr=self._log)
+        allocator = {name: value for name, value in os.environ.items() if name.startswith("MIMALLOC_")}
+        self.process = subprocess.Popen(self.command, env=allocator, stderr=self._log)
         wait_until(self._is_listening)
 
     def kill(self) -> None:

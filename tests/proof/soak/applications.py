@@ -65,7 +65,8 @@ class Application:
         package = os.environ.get("QUORATE_NODE_PACKAGE", ROOT / "sdk-node")
         if release:
             variables["PYTHONPATH"], package = str(release / "python"), release / "node"
-        command = {"python": [sys.executable, HERE / "client.py"], "node": ["node", HERE / "client.mjs", package]}
+        node = ["node", "--max-semi-space-size=1", "--expose-gc", HERE / "client.mjs", package]
+        command = {"python": [sys.executable, HERE / "client.py"], "node": node}
         if language == "http":
             command["http"] = [sys.executable, HERE / "http_client.py", region.proxy.address]
         if language == "redis":
@@ -90,11 +91,8 @@ class Application:
         request = {"id": number, "kind": kind, "key": key, "op": op, "level": level, "value": str(value)}
         request["text"] = f"{value} " + "compressible text " * (200 if kind == "cache" else 20)
         request["ttl"] = {"session": SESSION_TTL_SECONDS, "lock": LOCK_TTL_SECONDS}.get(kind)
-        future = self._pending[number] = Future()
         call = Call(kind, key, op, value, self.region, level, time.monotonic(), is_final=is_final, client=self.name)
-        # A request is shorter than PIPE_BUF, so those of different threads do not interleave.
-        os.write(self.process.stdin.fileno(), json.dumps(request).encode() + b"\n")
-        reply = future.result(WAIT_SECONDS)
+        reply = self._ask(request)
         call.ended, call.found = time.monotonic(), tuple(sorted(map(int, reply.get("found", ()))))
         call.standings = tuple(reply.get("standings", ()))
         call.held = tuple(reply.get("held", ()))
@@ -104,11 +102,21 @@ class Application:
             call.error, call.outcome = reply["error"], "doubt" if reply["doubt"] else "failed"
         return call
 
+    def collect_garbage(self) -> None:
+        """Until a full collection, which can be many minutes away, Node's garbage looks like a leak."""
+        assert "error" not in self._ask({"id": next(_ids), "call": ["gc", [], {}]})
+
     def read_back(self, history: Sequence[Call]) -> list[Call]:
         """Makes a final read of each key."""
         keys = sorted({(call.kind, call.key) for call in history if call.kind != "lock"})
         with ThreadPoolExecutor(WORKERS) as pool:
             return list(pool.map(lambda key: self.call(*key, "get", "all", is_final=True), keys))
+
+    def _ask(self, request: dict) -> dict:
+        future = self._pending[request["id"]] = Future()
+        # A request is shorter than PIPE_BUF, so those of different threads do not interleave.
+        os.write(self.process.stdin.fileno(), json.dumps(request).encode() + b"\n")
+        return future.result(WAIT_SECONDS)
 
     def _receive(self) -> None:
         for reply in map(json.loads, self.process.stdout):

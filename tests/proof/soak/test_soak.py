@@ -229,6 +229,7 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
                 load(history, [eu], REDIS_KINDS, ["redis"], token=token) as redis,
                 stepping(history, [*map(lease, native + redis), *map(outwait, proxied * 2)]),
                 repeating([mirror.catch_up for mirror in mirrors], 2),
+                repeating([each.collect_garbage for each in native], 20),
                 repeating([lambda: sample(samples, regions, [*native, eu.redis_proxy])], 5),
                 repeating([lambda each=each: sample_gauges(samples, each) for each in regions], 5),
             ):
