@@ -9,11 +9,11 @@ use std::{
     cell::{Cell, RefCell},
     collections::{HashMap, VecDeque},
     rc::Rc,
+    sync::Arc,
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
-use prometheus_client::metrics::gauge::Gauge;
 use quorate::{Bucket, Client, Context, Error, Lookup, cluster_clock::ClusterClock};
 use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
@@ -21,6 +21,7 @@ use crate::{
     BUFFER_BYTES_MAX,
     commands::Handler,
     memory::Share,
+    metrics::Metrics,
     reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
     script::{Call, TIME_MAX},
     state::{Entry, Expiry, State, Value},
@@ -42,7 +43,7 @@ pub(crate) struct Queues {
     pub(crate) bucket: Bucket,
     clock: ClusterClock,
     timeout: Duration,
-    buffered_bytes: Gauge,
+    metrics: Arc<Metrics>,
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
     /// The waiting jobs by key. A key has an entry while a task works on it.
@@ -107,7 +108,7 @@ struct Job {
 }
 
 impl Queues {
-    pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration, buffered_bytes: Gauge) -> Self {
+    pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration, metrics: Arc<Metrics>) -> Self {
         // The queues keep the order themselves.
         let bucket = client.bucket(bucket).unordered();
         Self {
@@ -115,7 +116,7 @@ impl Queues {
             bucket,
             clock: client.into(),
             timeout,
-            buffered_bytes,
+            metrics,
             is_rejected: Cell::new(false),
             waiting: RefCell::default(),
         }
@@ -243,13 +244,13 @@ impl Queues {
 
     fn finish(&self, job: Job, done: Done) {
         const FULL: &str = "unread replies fill the proxy's memory";
-        let mut memory = Share::of(&self.buffered_bytes);
-        let result = match memory.resize(done.reply_bytes()) {
-            true => Ok((done, memory)),
-            false if done.has_written => Err(Failure { reply: in_doubt(FULL), maybe_applied: true }),
-            false => Err(Failure { reply: error(format!("OOM {FULL}; nothing was changed")), maybe_applied: false }),
-        };
-        drop(job.sender.send(result));
+        let mut memory = Share::of(&self.metrics.buffered_bytes);
+        if memory.resize(done.reply_bytes()) {
+            return drop(job.sender.send(Ok((done, memory))));
+        }
+        self.metrics.refuse(b"buffers", FULL);
+        let reply = if done.has_written { in_doubt(FULL) } else { error(format!("OOM {FULL}; nothing was changed")) };
+        drop(job.sender.send(Err(Failure { reply, maybe_applied: done.has_written })));
     }
 
     /// Has no version if the round begins by overwriting the key, and so needs no read.

@@ -75,7 +75,7 @@ impl Proxy {
         let scripts = scripts.map_err(|error| io::Error::other(error.to_string()))?.map(Rc::new);
         let (listener, http_listener) = (listen(config.listen)?, config.http_listen.map(listen).transpose()?);
         let metrics = Arc::<Metrics>::default();
-        let users = Users::new(metrics.buffered_bytes.clone());
+        let users = Users::new(Arc::clone(&metrics));
         let shared = Shared { config, users, scripts, metrics, last_id: Cell::new(0), tls };
         // If that is refused, each caller needs a token.
         drop(shared.users.log_in(&shared.config, "").await);

@@ -63,10 +63,11 @@ enum WatchState {
     Nothing,
     /// The watched key, with the number of its database.
     Key(u16, Watch),
-    /// `WATCH` could not read this key. Unless the caller tries again, this is the same as `Failed`.
-    Unread(u16, Bytes),
-    /// A key is not watched. The caller may not have noticed, so its transaction must not run unguarded.
+    /// `WATCH` failed. The caller may not have noticed, so its transaction must not run unguarded.
     Failed,
+    /// Another `WATCH` followed, perhaps by the next user of a pooled connection. `EXEC` reports a change, so the
+    /// caller tries again.
+    Incomplete,
 }
 
 /// The commands since `MULTI`.
@@ -165,7 +166,7 @@ impl Session {
                 self.watch = WatchState::Nothing;
                 Ok(OK)
             }
-            ("WATCH", false) => self.watch(arguments).await,
+            ("WATCH", false) => self.watch(arguments).await.inspect_err(|_| self.watch = WatchState::Failed),
             ("AUTH", false) if arguments.len() > 2 => Err(SYNTAX),
             // The token names its user.
             ("AUTH", false) => self.log_in(&arguments[arguments.len() - 1]).await.map(|()| OK),
@@ -234,9 +235,10 @@ impl Session {
     async fn exec(&mut self) -> Result<Reply, Reply> {
         let Multi { plans, has_failed, .. } = self.multi.take().unwrap_or_default();
         let watch = match (std::mem::take(&mut self.watch), has_failed) {
-            (WatchState::Unread(..) | WatchState::Failed, _) | (_, true) => {
+            (WatchState::Failed, _) | (_, true) => {
                 return Err(error("EXECABORT Transaction discarded because of previous errors."));
             }
+            (WatchState::Incomplete, _) => return Ok(Reply::NullArray),
             (WatchState::Key(database, _), _) if database != self.database => {
                 return Err(refusal("the watched key is in another database; nothing was changed"));
             }
@@ -252,17 +254,18 @@ impl Session {
     async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
         let first = match &self.watch {
             WatchState::Key(database, watch) => (*database, &watch.key),
-            WatchState::Unread(database, key) => (*database, key),
-            WatchState::Nothing | WatchState::Failed => (self.database, &keys[0]),
+            WatchState::Nothing | WatchState::Failed | WatchState::Incomplete => (self.database, &keys[0]),
         };
         if keys.iter().any(|key| (self.database, key) != first) {
-            self.watch = WatchState::Failed;
             return Err(refusal("only one key can be watched"));
         }
-        if matches!(self.watch, WatchState::Nothing | WatchState::Unread(..)) {
-            self.watch = WatchState::Unread(self.database, keys[0].clone());
-            let (version, _) = transaction::observe(&self.queues()?, &keys[0]).await?;
-            self.watch = WatchState::Key(self.database, Watch { key: keys[0].clone(), version });
+        match self.watch {
+            WatchState::Nothing => {
+                let (version, _) = transaction::observe(&self.queues()?, &keys[0]).await?;
+                self.watch = WatchState::Key(self.database, Watch { key: keys[0].clone(), version });
+            }
+            WatchState::Failed => self.watch = WatchState::Incomplete,
+            WatchState::Key(..) | WatchState::Incomplete => {}
         }
         Ok(OK)
     }

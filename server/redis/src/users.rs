@@ -5,10 +5,10 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, HashMap},
     rc::Rc,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use prometheus_client::metrics::gauge::Gauge;
 use quorate::{Client, Url};
 use tokio::{
     sync::{Mutex, Semaphore},
@@ -17,6 +17,7 @@ use tokio::{
 
 use crate::{
     Config,
+    metrics::Metrics,
     queue::Queues,
     reply::{Reply, error, try_again},
 };
@@ -39,7 +40,7 @@ pub(crate) struct Users {
     /// hold up other tokens.
     turns: RefCell<HashMap<String, Rc<Mutex<()>>>>,
     connecting: Semaphore,
-    buffered_bytes: Gauge,
+    metrics: Arc<Metrics>,
     last_anonymous_failure: RefCell<Option<(Instant, Reply)>>,
 }
 
@@ -48,12 +49,12 @@ pub(crate) struct User {
 }
 
 impl Users {
-    pub(crate) fn new(buffered_bytes: Gauge) -> Self {
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
         Self {
             known: RefCell::default(),
             turns: RefCell::default(),
             connecting: Semaphore::new(CONNECTING_MAX),
-            buffered_bytes,
+            metrics,
             last_anonymous_failure: RefCell::default(),
         }
     }
@@ -113,7 +114,7 @@ impl Users {
         if known.len() >= USERS_MAX {
             return Err(error(format!("ERR this proxy serves at most {USERS_MAX} tokens at a time")));
         }
-        let queues = |bucket| Rc::new(Queues::new(&client, bucket, config.timeout, self.buffered_bytes.clone()));
+        let queues = |bucket| Rc::new(Queues::new(&client, bucket, config.timeout, Arc::clone(&self.metrics)));
         let databases = config.databases.iter().map(|(number, database)| (*number, queues(&database.bucket))).collect();
         Ok(Rc::clone(known.entry(token.to_owned()).or_insert(Rc::new(User { databases }))))
     }

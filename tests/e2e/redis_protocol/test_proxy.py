@@ -69,7 +69,7 @@ def test_what_is_not_atomic_is_refused_counted_and_logged(proxy, call):
         assert call(*command).code == "ERR", command
     assert call.pipeline([["MULTI"], ["SET", "a", 1], ["EXEC"]])[-1].code == "EXECABORT", "its WATCH was refused"
     again = [["WATCH", "a"], ["WATCH", "b"], ["WATCH", "a"], ["MULTI"], ["SET", "a", 1], ["EXEC"]]
-    assert call.pipeline(again)[-1].code == "EXECABORT", "a change before the last WATCH would go unnoticed"
+    assert call.pipeline(again)[-1] == Null("*"), "a change before the last WATCH would go unnoticed"
     assert call.pipeline([["SET", "a", 1], ["DEL", "a", ""], ["DEL", "a"]])[2] == 1
     assert call.pipeline([["WATCH", "a"], ["MULTI"], ["SET", "b", 1], ["EXEC"]])[-1].code == "ERR"
     assert call.pipeline([["DBSIZE"], ["SELECT", 0], ["DBSIZE"]]) == [0, "OK", 0]
@@ -122,9 +122,7 @@ def test_replies_that_wait_in_pipelines_count_against_the_memory_limit(proxy, ca
         # Each has 32 MiB of unread replies, and 64 more in its pipeline.
         for _ in range(8):
             stack.enter_context(proxy.connect()).socket.sendall(encode(["GET", "k"]) * 128)
-        wait_until(
-            lambda: proxy.metric('refusals_total{command="buffers"}') + proxy.metric('failures_total{code="oom"}')
-        )
+        wait_until(lambda: "fill the proxy's memory" in proxy.log())
         assert proxy.metric("buffered_bytes") < 550 * 2**20
         assert call.pipeline([["SET", "small", 1], ["GET", "small"]]) == ["OK", b"1"]
     wait_until(lambda: proxy.metric("buffered_bytes") == 0)
@@ -175,7 +173,7 @@ def test_requests_replies_and_connections_are_bounded(cluster, proxy, call):
     # More than the sockets hold in either direction, before any reply is read.
     assert call.pipeline([["ECHO", "x" * 2**20]] * 24) == [b"x" * 2**20] * 24
     call.socket.sendall(encode(["GET", "k"]) * 200)
-    wait_until(lambda: proxy.metric("buffered_bytes") > 30 * 2**20)
+    wait_until(lambda: proxy.metric("buffered_bytes") > 60 * 2**20)
     assert proxy.metric("buffered_bytes") < (32 + 64 + 2) * 2**20
     assert all(len(call.reply()) == 2**20 for _ in range(200))
 

@@ -42,6 +42,7 @@ EXPRESSIONS = [
     "('a b'):gsub('%a', {a = 1.0})",
     "('a=1 b=2'):gsub('(%a)=(%d)', function(name, value) return name == 'b' and value * 2 end)",
     "(function() local t = {} for it in ('a,^b,,c'):gmatch('[^,]*') do t[#t + 1] = it end return t end)()",
+    r"('a\0b'):find('%z'), ('abc'):match('.*', 10), ('abc'):find('', 10)",
     "('x^b'):gmatch('^(.)')()",
     "select(2, ('1:'):rep(5000):gsub('[^:]+', '')), #('1'):rep(1e5):match('(%d+)')",
     "tonumber('0xff', 16), tonumber(' Ff ', '16'), tonumber(10, 16), tonumber('11', 2), tostring(tonumber('1.5', 16))",

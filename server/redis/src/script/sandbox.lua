@@ -79,7 +79,7 @@ local function check_pattern(subject, pattern, is_plain)
   if not is_plain then
     if #pattern > PATTERN_BYTES_MAX then refuse("the script's pattern is too long") end
     local bare = gsub(pattern, "%%(.)", function(class)
-      if find("gGzZ", class, 1, true) then refuse("the class %" .. class .. " is not available in patterns") end
+      if find("gG", class, 1, true) then refuse("the class %" .. class .. " is not available in patterns") end
       return find(class, "[b1-9]") and "-" or "x"
     end)
     bare = gsub(bare, "[*+]%)?$", "")
@@ -104,7 +104,7 @@ for name, original in pairs(pick(string, "find match")) do
   strings[name] = function(subject, pattern, first, is_plain)
     subject, pattern = as_text(subject), as_text(pattern)
     check_pattern(subject, pattern, name == "find" and is_plain)
-    return original(subject, pattern, as_index(first), is_plain)
+    return original(subject, pattern, math.min(as_index(first) or 1, #subject + 1), is_plain)
   end
 end
 

@@ -55,7 +55,7 @@ fn a_refusal_discards_the_writes_even_within_pcall() {
         "return setmetatable",
         "return string.dump",
         "return ('a'):find('[' .. ('a'):rep(1e5) .. ']')",
-        "return ('a'):find('%z')",
+        "return ('a'):find('%g')",
         "while true do pcall(function() while true do end end) end",
         "local s = 'x' while true do s = s .. s end",
         "return ('a'):rep(1e5):find('.-.-.-b')",
