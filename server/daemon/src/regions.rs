@@ -7,7 +7,8 @@ mod operator;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use control::regions::{Config, Host, Replicator};
+use control::regions::{Config, Host, Replicator, Request};
+use dynamo::operation::{ErrorCode, Failure};
 use schema::convert::SetBucket;
 use server::{
     process::lifecycle::NodePhase,
@@ -65,7 +66,10 @@ fn handle(replicator: &Shared, message: Message) {
         Message::Forward(operations, deadline, to) => {
             answer(host, to, async move { Ok(this.forward(operations, deadline).await) });
         }
-        Message::Call(origin, call, to) => answer(host, to, async move { Ok(this.receive(origin, *call).await) }),
+        Message::Call(origin, mut call, arrived, to) => answer(host, to, async move {
+            deduct_wait(&mut call.request, arrived.elapsed())?;
+            Ok(this.receive(origin, *call).await)
+        }),
         Message::Operator(action, to) => answer(host, to, async move { operator::answer(&this, action).await }),
         Message::SetBucket(SetBucket { bucket, properties, before }, to) => {
             answer(host, to, async move { this.set_bucket(bucket, before, properties).await });
@@ -84,6 +88,19 @@ fn handle(replicator: &Shared, message: Message) {
             Ok(())
         }),
     }
+}
+
+/// Charges forwarded strong operations for the time that they may have waited in a stall of this node. Otherwise a
+/// write could overwrite what its client wrote after giving up. The wait is an upper bound, so operations that it would
+/// leave little time are refused, and a sender that is still waiting repeats them.
+fn deduct_wait(request: &mut Request, waited: Duration) -> Result<(), Failure> {
+    let Request::Execute { budget_ms, .. } = request else { return Ok(()) };
+    let waited_ms = waited.as_millis() as u64;
+    if waited_ms > *budget_ms / 2 {
+        return Err(Failure::new(ErrorCode::Unavailable, "the request has waited in a stalled node; nothing was done"));
+    }
+    *budget_ms -= waited_ms;
+    Ok(())
 }
 
 fn answer<T: 'static>(host: &RegionHost, to: oneshot::Sender<T>, work: impl Future<Output = T> + 'static) {

@@ -1,9 +1,12 @@
 //! The channel through which a node's other threads send messages to its cross-region replication thread. Messages are
 //! handled in order, so a request to drain covers all work that was sent before it.
 
-use std::sync::{
-    Mutex, PoisonError,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -31,7 +34,8 @@ pub enum Message {
     Stream(Vec<(StoreKey, Option<Bytes>)>),
     Replicate(Vec<LocalWrite>, Tick, Answer<Vec<Reply>>),
     Forward(Vec<Operation>, Tick, Answer<Vec<Reply>>),
-    Call(Origin, Box<Call>, Answer<Response>),
+    /// A call, with the earliest time at which it can have reached this machine.
+    Call(Origin, Box<Call>, Instant, Answer<Response>),
     Operator(RegionAction, Answer<RegionsReport>),
     SetBucket(SetBucket, Answer<bool>),
     ConfirmBucket(String, BucketProperties, Answer<()>),

@@ -1,4 +1,4 @@
-"""A strong write that a secondary region forwards during a partition must not arrive long after its client gave up."""
+"""A strong write that a secondary region forwards must not take effect long after its client gave up."""
 
 import time
 
@@ -27,3 +27,22 @@ def test_a_forwarded_write_is_not_delivered_when_a_long_partition_heals(world: R
     # TCP would retransmit about 13 seconds after the first try.
     time.sleep(10)
     assert eu.db.bucket("strong").get("k").value == b"latest"
+
+
+def test_a_forwarded_write_is_not_executed_when_a_frozen_gateway_resumes(world: Regions) -> None:
+    eu, us = world.linked(STRONG, eu=3, us=1)
+    given_up = 0
+    # The secondary has a connection to one of these.
+    for node in eu.nodes:
+        impatient = us.connect(timeout=2, attempt_timeout=2).bucket("strong")
+        us.db.bucket("strong").put(node.name, b"first")
+        with node.frozen():
+            try:
+                impatient.put(node.name, b"given up")
+            except quorate.QuorateError:
+                given_up += 1
+            time.sleep(2)
+            eu.db.bucket("strong").put(node.name, b"latest")
+        time.sleep(2)
+        assert eu.db.bucket("strong").get(node.name).value == b"latest"
+    assert given_up

@@ -16,7 +16,7 @@ use dynamo::{
 use schema::{convert::encode_finalized, node_capnp::regions};
 use server::{
     rpc::Arrival,
-    worker::{ConnectionQuota, Driver, region_handle::Message},
+    worker::{ConnectionQuota, Driver, WorkerHandle, region_handle::Message},
 };
 use tokio::task::spawn_local;
 
@@ -47,7 +47,8 @@ impl Regions {
         admitted.grow(request.len());
         let message = "the request is malformed, or from a newer release; nothing was done";
         let call = Call::decode(&request).ok_or_else(|| Failure::new(ErrorCode::Unsupported, message))?;
-        self.driver.node.regions.ask(|answer| Message::Call(origin, Box::new(call), answer)).await
+        let arrived = WorkerHandle::new(&self.driver).backlog_start();
+        self.driver.node.regions.ask(|answer| Message::Call(origin, Box::new(call), arrived, answer)).await
     }
 
     fn check_versions(&self, theirs: NodeVersions) -> Result<(), Failure> {
