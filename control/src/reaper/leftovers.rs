@@ -1,9 +1,10 @@
-//! Finds tombstones and expired values that should have been purged by now, and repairs their partitions so that they
-//! can be.
+//! A background task that finds tombstones and expired values that should have been purged long ago, and starts an
+//! anti-entropy repair of their partitions.
 //!
-//! Purging needs the record to be identical on all owners. The first owner may lack it, because anti-entropy copied it
-//! to another owner just as it was purged. Or an owner with a full disk has refused it, and accepts it only without its
-//! value. So this task also requests that the expired values be replaced with tombstones.
+//! A partition's first replica finds the records to purge, and a record is purged only when it is identical on all
+//! replicas. Two cases would keep one forever. Repair may have copied it to another replica just as the first one
+//! purged it. Or a replica with a full disk may have refused an expired value. Such a replica still accepts tombstones,
+//! so this task also requests that overdue values be replaced with tombstones.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Plans the next layout from the current ring and the changes that operators have staged.
+//! Turns the changes that an operator has staged, such as adding or removing a node, into the next version of the ring
+//! (a [`Layout`], which assigns each partition to its replicas).
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -10,14 +11,15 @@ use crate::{
     staging::{Change, StagedChanges, StagingError},
 };
 
-/// Plans the layout that applies the staged changes. For `proven`, see [`Desired::progress`].
+/// Plans the layout that applies the staged changes. `proven` has the partitions whose data transfers are known to have
+/// finished (see [`Desired::progress`]).
 ///
-/// Partitions whose owners were force-removed while they could not be moved are moved by the next plan that can, even
-/// if no change is staged.
+/// If a replica is force-removed while its partition can't be moved, a later plan assigns the replacement. Such a plan
+/// needs no staged change.
 ///
-/// `past` may be the newest layout alone, but more changes may then be refused. With the whole ring, an abort
-/// ([`crate::staging::changes_to_revert`]) returns partitions to their exact previous owners, and the planner knows
-/// which partitions have too many unfinished moves to be moved again.
+/// `past` should have every layout that the ring still keeps. The planner uses the older ones to return partitions to
+/// their previous replicas when a change is aborted ([`crate::staging::changes_to_revert`]), and to count each
+/// partition's unfinished moves. With only the newest layout, it refuses more changes.
 pub fn plan_change<'a>(
     past: impl Into<RingHistory<'a>>,
     staged: &StagedChanges,

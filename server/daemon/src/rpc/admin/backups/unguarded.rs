@@ -1,9 +1,11 @@
-//! Exports records for the backup command of release 0.2.0, which can't decode a record's *guard* (the metadata that
-//! keeps a retried write from undoing later ones). Merging replicas without guards, that command would prefer a lagging
-//! owner's longer TTL. So each owner merges its records with those of a majority before it removes the guards.
+//! Exports records in the older encoding that the backup command of release 0.2.0 can read.
 //!
-//! Strong (Paxos-replicated) keys, and keys that this node lacks, are left to the command, which still reads a majority
-//! itself.
+//! That encoding lacks a record's *guard*, the metadata that keeps a retried write from undoing later writes. The
+//! command reads a quorum and merges the replies, so without this metadata a stale replica could undo a shortened TTL.
+//! Each node therefore does the quorum read and the merge itself, and only then converts the result.
+//!
+//! Linearizable keys, and keys that this node does not have, are not merged here. The command's own quorum read covers
+//! them.
 
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
