@@ -137,3 +137,19 @@ async fn publish_links(replicator: Shared) {
         sleep(Duration::from_millis(Config::DEFAULT.tick_ms)).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, ErrorCode, Request, deduct_wait};
+
+    #[test]
+    fn a_stall_shortens_a_forwarded_timeout_by_up_to_half() {
+        let left_after = |waited_ms| {
+            let mut request = Request::Execute { operations: Vec::new(), budget_ms: 2_000 };
+            deduct_wait(&mut request, Duration::from_millis(waited_ms)).map_err(|failure| failure.code)?;
+            let Request::Execute { budget_ms, .. } = request else { unreachable!() };
+            Ok(budget_ms)
+        };
+        assert_eq!([0, 1_000, 1_001].map(left_after), [Ok(2_000), Ok(1_000), Err(ErrorCode::Unavailable)]);
+    }
+}

@@ -128,6 +128,20 @@ def test_replies_that_wait_in_pipelines_count_against_the_memory_limit(proxy, ca
     wait_until(lambda: proxy.metric("buffered_bytes") == 0)
 
 
+@pytest.mark.long
+def test_a_reply_that_does_not_fit_says_whether_its_command_has_written(proxy, call):
+    call("SET", "k", "x" * 2**20)
+    reads = [["GET", "k"]] * 20
+    with ExitStack() as stack:
+        # Unfinished requests, which leave 16 MiB of the limit.
+        for _ in range(16):
+            stack.enter_context(proxy.connect()).socket.sendall(encode(["ECHO", "x" * 31 * 2**20])[:-2])
+        wait_until(lambda: proxy.metric("buffered_bytes") > 495 * 2**20)
+        assert call.pipeline([["MULTI"], *reads, ["EXEC"]])[-1].code == "OOM"
+        assert call.pipeline([["MULTI"], *reads, ["SET", "k", 1], ["EXEC"]])[-1].code == "INDOUBT"
+        assert call("GET", "k") == b"1"
+
+
 def test_a_scan_continues_at_any_proxy_and_flushdb_honors_protection(cluster, call):
     keys = {b"k%d" % number for number in range(450)}
     call.pipeline([["SELECT", 1], *(["SET", key, 1] for key in keys)])
@@ -233,20 +247,39 @@ def test_a_cache_evicts_and_a_full_bucket_takes_only_deletes(cluster):
         assert call("DEL", 0) == 1
 
 
+def tls_options(folder):
+    for words in (["create-ca"], ["create-node", "r", "localhost"]):
+        subprocess.run([binary(), "certs", *words, "--dir", folder], check=True)
+    return [f"--listen-certificate={folder}/r.crt", f"--listen-key={folder}/r.key"]
+
+
+def connect_with_tls(proxy, folder):
+    context = ssl.create_default_context(cafile=folder / "ca.crt")
+    plain = socket.create_connection(("127.0.0.1", proxy.port), 60)
+    return Connection(context.wrap_socket(plain, server_hostname="localhost"))
+
+
+@pytest.mark.long
+def test_a_tls_connection_past_the_limit_is_closed_without_plain_text(cluster, tmp_path):
+    with Proxy(cluster.endpoints, *DATABASES, "--max-connections=1", *tls_options(tmp_path)) as proxy:
+        with connect_with_tls(proxy, tmp_path) as first:
+            with pytest.raises((ssl.SSLEOFError, ConnectionError)):
+                connect_with_tls(proxy, tmp_path)
+            assert first("PING") == "PONG"
+        wait_until(lambda: proxy.metric("connections") == 0)
+        with connect_with_tls(proxy, tmp_path) as next_one:
+            assert next_one("PING") == "PONG"
+
+
 def test_callers_have_their_own_rights_and_may_need_tls(tmp_path):
     with Cluster(1) as cluster, ExitStack() as stack:
         create_buckets(cluster, "ordered", "loose")
         root = quorate(cluster, "auth add root --operator")
         reader = quorate(cluster, "auth add reader --read ordered", QUORATE_TOKEN=root)
-        for words in (["create-ca"], ["create-node", "r", "localhost"]):
-            subprocess.run([binary(), "certs", *words, "--dir", tmp_path], check=True)
-        tls = [f"--listen-certificate={tmp_path}/r.crt", f"--listen-key={tmp_path}/r.key"]
-        proxy = stack.enter_context(Proxy(f"quorate://{root}@{cluster.endpoints}", *DATABASES, *tls))
-        context = ssl.create_default_context(cafile=tmp_path / "ca.crt")
+        proxy = stack.enter_context(Proxy(f"quorate://{root}@{cluster.endpoints}", *DATABASES, *tls_options(tmp_path)))
 
         def connect():
-            plain = socket.create_connection(("127.0.0.1", proxy.port), 60)
-            return stack.enter_context(Connection(context.wrap_socket(plain, server_hostname="localhost")))
+            return stack.enter_context(connect_with_tls(proxy, tmp_path))
 
         call = connect()
         assert {call(*it).code for it in (["GET", "k"], ["EVAL", "return 1", 0], ["HELLO", 3])} == {"NOAUTH"}
@@ -280,6 +313,28 @@ def test_a_wrong_token_does_not_hold_up_other_logins_while_a_node_is_frozen():
             assert right("AUTH", root) == "OK"
             assert not select([wrong.socket], [], [], 0)[0], "the refusal came first"
             assert wrong.reply().code == "WRONGPASS"
+
+
+@pytest.mark.long
+def test_logins_and_tokens_in_use_are_bounded():
+    with Cluster(1) as cluster, ExitStack() as stack:
+        create_buckets(cluster, "ordered", "loose")
+        root = quorate(cluster, "auth add root --operator")
+        tokens = [quorate(cluster, f"auth add u{number} --read ordered", QUORATE_TOKEN=root) for number in range(65)]
+        proxy = stack.enter_context(Proxy(cluster.endpoints, *DATABASES, timeout="3s"))
+        callers = {token: stack.enter_context(proxy.connect()) for token in tokens}
+        with cluster.nodes[0].frozen():
+            for token, caller in callers.items():
+                caller.socket.sendall(encode(["AUTH", token]))
+            replies = [caller.reply() for caller in callers.values()]
+        assert {reply.code for reply in replies} == {"TRYAGAIN"}
+        assert any("too many callers are logging in" in reply.text for reply in replies)
+
+        *admitted, last = (caller("AUTH", token) for token, caller in callers.items())
+        assert admitted == ["OK"] * 64
+        assert "at most 64 tokens" in last.text
+        callers[tokens[0]].socket.shutdown(socket.SHUT_RDWR)
+        wait_until(lambda: callers[tokens[-1]]("AUTH", tokens[-1]) == "OK")
 
 
 def test_a_load_for_the_proxy_keeps_strings_and_binary_hashes(cluster, call):

@@ -1,10 +1,11 @@
 //! Tests for what the sandbox lets Lua scripts do. The end-to-end tests compare script results with a real server's.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Instant};
 
 use bytes::Bytes;
+use mlua::{Lua, Value};
 
-use super::{CACHED_MAX, Scripts};
+use super::{CACHED_MAX, Scripts, TIME_MAX, values};
 use crate::{reply::Reply, state::State};
 
 /// Runs a script, and returns its reply and whether the key exists afterward.
@@ -87,6 +88,14 @@ fn a_script_changes_nothing_for_the_next() {
         assert!(matches!(run(&scripts, text).0, Reply::Error(_) | Reply::Refusal(_)), "{text}");
     }
     assert_eq!(run(&scripts, "return string.rep('', 1e15) .. 'a'").0, Reply::text("a"));
+}
+
+#[test]
+fn a_result_is_not_converted_after_the_deadline() {
+    let lua = Lua::new();
+    let result = Value::Table(lua.create_sequence_from([1]).unwrap());
+    assert_eq!(values::from_lua(&result, Instant::now() + 1_000 * TIME_MAX), Reply::Array(vec![Reply::Integer(1)]));
+    assert!(matches!(values::from_lua(&result, Instant::now() - TIME_MAX), Reply::Refusal(_)));
 }
 
 #[test]
