@@ -116,6 +116,9 @@ def test_hot_entries_are_safe_again_after_their_first_read_since_a_restart(world
     ring = world.start("eu")
     cache = ensure(ring)
     assert churn(cache, "before", 2) == 0
+    # A node that restarts with a full cache evicts at once, and would choose its victims before that first read.
+    assert_is_full(cache)
+    cache.delete_many([f"before{number}" for number in range(2 * ENTRIES - 20, 2 * ENTRIES)])
     ring.kill()
     ring.revive()
     ring.nodes[0].wait()
