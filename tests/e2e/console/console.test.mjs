@@ -45,9 +45,9 @@ async function picture(name) {
 }
 
 /** Shows the cluster at work in pictures, until the command's time is up. */
-function work(...options) {
+function work(duration, ...options) {
   if (PICTURES) {
-    const load = ['--keys', '4000', '--value-bytes', '1000', '--rate', '200', '--seconds', '1m'];
+    const load = ['--keys', '4000', '--value-bytes', '1000', '--rate', '200', '--seconds', duration];
     cluster.command('bench', '--no-limits', ...load, ...options).catch(() => {});
   }
 }
@@ -64,7 +64,7 @@ describe('the console', { timeout: 600_000 }, () => {
       throw one.reason;
     });
     ({ page, seen } = await openPage(browser, cluster.url('n1')));
-    work();
+    work('140s');
   });
 
   after(async () => {
@@ -248,19 +248,18 @@ describe('the console', { timeout: 600_000 }, () => {
     await open('overview');
     await page.getByRole('heading', { name: 'OK' }).waitFor();
     if (PICTURES) {
-      // For the sparkline.
-      await page.waitForTimeout(30_000);
+      // Disk usage lags until the first checkpoint. The sparkline fills meanwhile.
+      await page.locator('.tile', { hasText: 'MiB' }).waitFor({ timeout: 150_000 });
     }
     await picture('console-phone');
     // Pictures are as high as what they show, but not lower than this.
     await page.setViewportSize({ width: 1_280, height: 560 });
     await page.emulateMedia({ colorScheme: 'light' });
     await picture('console');
-    if (PICTURES) {
-      await open('buckets');
-      await page.getByText('Counted at').waitFor();
-      await picture('console-buckets');
-    }
+    await open('buckets');
+    await page.getByText('Counted at').waitFor();
+    await picture('console-buckets');
+    assert.equal(await page.locator('.table').evaluate((table) => table.scrollWidth - table.clientWidth), 0);
   });
 
   it('commits a plan, and shows who joined', async () => {
@@ -289,7 +288,7 @@ describe('the console', { timeout: 600_000 }, () => {
   it('shows within 15 seconds that a node is gone', async () => {
     await open('overview');
     if (PICTURES) {
-      work('--no-preload');
+      work('30s', '--no-preload');
       await page.getByText('View transfers').waitFor({ state: 'detached', timeout: 30_000 });
     }
     await cluster.kill('n3');
