@@ -10,7 +10,7 @@ use dynamo::{
     bug::{Bug, switch},
     crdt::{
         Kind, Value,
-        siblings::Joined,
+        siblings::JoinedState,
         update::{Change, Update},
     },
     layout::View,
@@ -87,7 +87,7 @@ fn total_after_a_loss(bug: Option<Bug>, is_damaged: bool) -> Value {
     node.mint(add(100));
     node.merge(&address, &newest);
     switch(None);
-    Joined::of(&node.object(&address), 0).state.value(Kind::Counter)
+    JoinedState::of(&node.object(&address), 0).state.value(Kind::Counter)
 }
 
 /// A node loses a record whose copy is still in transit, and writes the key again. Returns the siblings once it
