@@ -277,7 +277,7 @@ def level_for(client: Client | AsyncClient, rule: ConflictRule) -> Literal["quor
     """A user's next request must find the last write, whichever server handles it."""
     if rule == "strong":
         return None
-    return "each_quorum" if client._calls.client_defaults_to_each_quorum() else "quorum"
+    return "each_quorum" if client._calls.client_defaults_to_each_quorum() else "quorum"  # pyright: ignore[reportPrivateUsage]
 
 
 def latest(values: list[bytes]) -> bytes:
