@@ -71,7 +71,7 @@ struct Put @0x93cd47a1e6085bf2 {
   # XXH3-128 of the value, computed by the writer. Nodes check it on arrival, store it, and return it with the value. If
   # both are 0, the node computes it.
   ttlMs @11 :UInt64;
-  # Time to live: after so many milliseconds, reads no longer return the value; 0: never. This is decided only by the
+  # Time to live: after this many milliseconds, reads no longer return the value; 0: never. This is decided only by the
   # clock of the node that answers the read. An expired value never causes another value to be lost.
   # From 2^56 on, the number is not a duration but the clock at which the value expires, as in `Sibling.expires`. So a
   # new value can get the same end as the one it replaces.
@@ -471,7 +471,7 @@ struct ListRequest @0xd1e6a3c48b7f2059 {
   # `reverse` apply only together, and list upwards from `end` instead of downwards from `start`. Nodes before 0.4.0
   # ignore both, and report 0 as `ahead`.
   skip @10 :UInt32;
-  # Count up to so many items (at most 10,000) instead of listing any. Nodes before 0.4.0 ignore it, as does an owner
+  # Count up to this many items (at most 10,000) instead of listing any. Nodes before 0.4.0 ignore it, as does an owner
   # whose partition is moving.
 }
 
@@ -527,7 +527,7 @@ struct ChangesRequest @0x9c5904f5fbcb85da {
   sinceMs @5 :UInt64;
   # At first: begin with what the node stored from this time on, in milliseconds since 1970 by its clock; 0 to begin now.
   waitMs @6 :UInt32;
-  # Without any change, reply after so many milliseconds. A longer budget than that belongs into the header.
+  # Without any change, reply after this many milliseconds. The header's time budget must be longer.
   withGroups @7 :Bool;
   # The caller understands the items of groups. Without it, a watch of all buckets fails with `unsupported` when it
   # meets one.

@@ -358,7 +358,7 @@ struct TreeQuestion @0xd5f8127ab3e9c640 {
     children @4 :Void;
     # The sums of the 256 ranges that have 8 more bits. Answered by `children`.
     keys @5 :UInt32;
-    # The keys with the digests of their records, at most so many. Answered by `keys`.
+    # At most this many keys, with the digests of their records. Answered by `keys`.
   }
 }
 
