@@ -1,4 +1,4 @@
-//! The counters of a run: latencies in histograms, throughput by the second, errors by kind, and wrong answers.
+//! The metrics of a benchmark run: latency histograms, per-second throughput, errors by kind, and incorrect results.
 
 use std::{
     collections::BTreeMap,

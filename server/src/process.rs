@@ -1,4 +1,4 @@
-//! Facilities that all threads of a node share.
+//! Process-wide utilities for all threads of a node: clocks, counters, lifecycle state, thread spawning and tracing.
 
 pub mod clock;
 pub mod counters;

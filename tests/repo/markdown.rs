@@ -1,4 +1,4 @@
-//! Tests that code blocks are read from pages correctly.
+//! Tests for extracting fenced code blocks from the documentation's Markdown files.
 
 use quorate_snippets::markdown::blocks;
 

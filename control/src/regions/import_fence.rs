@@ -5,10 +5,11 @@
 //! only for a partition's *custodians* (its owners and first fallbacks), so an unreachable gateway may still hold any
 //! record in memory.
 //!
-//! The import fence is a counter. A ring with custodians raises it before each audit drain (the wait for operations in
-//! flight) that other regions rely on. A gateway tags an import with the value that it had when it issued the sender's
-//! token, and owners refuse tags below their own value. So only the sender can renew an import, and audits do wait for
-//! senders, which are custodians.
+//! The import fence is a counter that works like a fencing token. A ring with custodians raises it before each audit
+//! drain (the wait for operations in flight) that other regions rely on. A sender first obtains a token from the
+//! gateway, and presents it with its imports. The gateway tags each import with the counter's value from when it issued
+//! that token, and owners reject tags below their own value. So only the sender can resubmit a rejected import, and
+//! audits do wait for senders, which are custodians.
 //!
 //! In a ring whose audits have always needed every node, the counter is 0 and none of this applies.
 

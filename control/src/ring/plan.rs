@@ -1,5 +1,5 @@
-//! Computes the plan for the staged ring changes, which an operator reviews before the commit: figures on what it would
-//! do, and warnings.
+//! Computes the plan for the staged ring changes: a preview with statistics and warnings, which an operator reviews
+//! before committing them.
 
 use std::{collections::BTreeSet, sync::Arc};
 

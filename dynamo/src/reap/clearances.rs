@@ -3,9 +3,9 @@
 //! must be skipped.
 //!
 //! A node is *cleared* when it completes an audit's fence step, which rejects writes sent before the audit. It then
-//! holds only the partitions for which it is a *custodian* (an owner or a permitted fallback) and the *strays* that it
-//! has reported, and it can acquire others only by becoming their custodian. An outdated table is safe, and merely
-//! blocks more partitions.
+//! holds only the partitions for which it is a *custodian* (an owner or a permitted fallback), plus any others that it
+//! has reported having data for (its *strays*). It can acquire further partitions only by becoming their custodian. An
+//! outdated table is safe, and merely blocks more partitions.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},

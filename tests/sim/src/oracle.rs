@@ -2,9 +2,9 @@
 //! violated invariant. It models causality with plain sets of dots (unique version IDs). It knows which versions each
 //! write was *entitled* to replace, and therefore which versions any record or reply must contain.
 //!
-//! Two rules apply to every record, causal context and reply. Its context covers exactly the dots that the nodes which
-//! produced it knew (invariant I6). Its versions are those of these dots that no other of them replaces (I3, I4). So it
-//! is enough to check each record once, when it is created.
+//! Two rules apply to every record, causal context and reply. Its context must cover exactly the dots known to the
+//! nodes that produced it (invariant I6). And it must contain exactly those known versions that no other known version
+//! has overwritten (I3, I4). So it is enough to check each record once, when it is created.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,5 +1,5 @@
-//! Disks that can be filled up and lose power: a small ext4 in a file, mounted through a loop device. That needs root
-//! and loop devices, which not every machine has.
+//! Test disks for injecting full-disk and power-loss faults: a small ext4 image, mounted through a loop device. That
+//! needs root and loop devices, which not every machine has.
 //!
 //! It depends on `std` alone, so that the store's tests can include it by its path.
 

@@ -1,6 +1,6 @@
 //! One `quorate serve` process that a test can start, pause, kill and restart. Dropping a [`Node`] kills it.
 //!
-//! Most tests want a [`crate::cluster::Cluster`]. Use nodes directly where the way they are started is the subject.
+//! Most tests should use a [`crate::cluster::Cluster`]. Use nodes directly to test how they start.
 
 use std::{
     fs,

@@ -26,9 +26,9 @@ const HISTORIES: u64 = 2_000;
 struct Replicas {
     objects: [Object; 3],
     actors: [Actors; 3],
-    /// Every version so far, with the number of its operation.
+    /// The ID (dot) of every version created so far, with the number of the write that created it.
     minted: Vec<(Dot, u64)>,
-    /// Pairs of operations of which the first has read the second.
+    /// Causal dependencies: `(a, b)` means that write `a` had seen write `b`.
     reads: BTreeSet<(u64, u64)>,
 }
 
@@ -71,7 +71,8 @@ impl Replicas {
         Self { objects: Default::default(), actors, minted: Vec::new(), reads: BTreeSet::new() }
     }
 
-    /// Runs an attempt, which is a retry unless `after` is 0. Returns the lowest limit that allows it.
+    /// Runs one attempt of a write on replica `at`; it is a retry unless `after` is 0. Returns the lowest timestamp
+    /// limit (the highest timestamp that an attempt may get) under which it would succeed.
     fn put(&mut self, at: usize, operation: u64, basis: MintBasis, wall_ms: u64, after: u64) -> u64 {
         let seen = match &basis {
             MintBasis::Local => self.objects[at].context.clone(),
@@ -94,12 +95,12 @@ impl Replicas {
         minted.clock.max(self.objects[at].write_fence())
     }
 
-    /// Each pair of replicas syncs at the same time.
+    /// The state after all pairs of replicas have synced concurrently, and their results were merged.
     fn converged(&self) -> Object {
         merged(&[0, 1, 2].map(|at| merged([&self.objects[at], &self.objects[(at + 1) % 3]])))
     }
 
-    /// The operations that are neither left, nor replaced by a chain of writes that ends in one which is.
+    /// The lost writes: those that neither survive nor were overwritten, directly or transitively, by a survivor.
     fn lost(&self) -> BTreeSet<u64> {
         let mut kept = operations(&self.converged());
         while let Some((_, read)) = self.reads.iter().find(|(by, read)| kept.contains(by) && !kept.contains(read)) {

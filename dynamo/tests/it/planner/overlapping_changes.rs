@@ -1,5 +1,6 @@
 //! Tests the planner with ring changes that are decided before earlier ones have finished. They cover a partition that
-//! is close to its limit of active owner sets (configurations), and the way out once it has reached the limit.
+//! is close to its limit of active owner sets (configurations), and recovery by force-removing a node once it has
+//! reached the limit.
 
 use dynamo::{
     layout::{Layout, MemberState, NodeIndex, spans::Span},

@@ -1,4 +1,5 @@
-//! Holds back a call that writes to a full cache bucket, so that its writers cannot outrun eviction.
+//! Applies backpressure to writes to a full cache bucket (one that evicts entries to stay within its quota), so that
+//! writers cannot outrun eviction.
 
 use std::{
     rc::Rc,

@@ -1,6 +1,6 @@
 //! Splits a large batch into parts and starts them one at a time, so that other clients get a turn in between. A part
 //! may also wait for [memory](crate::worker::record_memory), and for the disk read that determines how much it needs. A
-//! batch of background writes waits for its [pacing round](crate::worker::pacing).
+//! batch of background (bulk) writes also waits for the [write throttle](crate::worker::pacing).
 
 use std::{
     rc::Rc,

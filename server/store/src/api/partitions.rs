@@ -1,6 +1,7 @@
-//! Manages the store's partitions. Each has a *row*, a stored metadata record with its record counts, its *view* (the
-//! versions of its owner set that are active), and its rebalancing progress. This module keeps the rows in line with
-//! the ring's layout, and serves a rebalance's reads (`docs/concepts/protocol.md`, "Rebalancing").
+//! Manages the store's per-partition metadata. Each partition has a metadata *row* with its record counts, its
+//! rebalancing progress and its *view*: which replica sets are active for it (normally one, and both the old and the
+//! new while it moves). This module updates the rows when the ring's layout changes, and serves the reads of a
+//! rebalance (`docs/concepts/protocol.md`, "Rebalancing").
 
 use std::sync::{Arc, mpsc};
 

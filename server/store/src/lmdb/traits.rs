@@ -1,4 +1,4 @@
-//! Traits for code that works on the LMDB tables of a shard, of the hints or of the node alike.
+//! Traits that abstract over the store's LMDB environments: those of the shards, the hints and the node's metadata.
 
 use std::{fs::File, sync::Arc};
 

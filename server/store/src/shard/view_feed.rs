@@ -1,7 +1,7 @@
-//! Notifies the worker threads when a partition's *view* (the versions of its owner set that are active) changes on
-//! this node. Their coordinators would otherwise find out only when a replica rejects an operation. A feed holds only
-//! the newest unread view of each partition, so its size is bounded by the number of partitions, however slow its
-//! reader is.
+//! Notifies the worker threads when a partition's *view* changes on this node. The view identifies the partition's
+//! active replica sets: normally one, and both the old and the new while it moves. The workers' coordinators would
+//! otherwise find out only when a replica rejects an operation. A feed holds only the newest unread view of each
+//! partition, so its size is bounded by the number of partitions, however slow its reader is.
 
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,6 @@
 //! Generates the golden vectors for errors. They list each kind of error with its class in every language, and test
-//! cases that pair a cause (as scenario steps) with the error that the client must return. The cases cover every error
-//! code of a node, both with and without a possible effect, and the client's own errors.
+//! cases that pair a cause (as scenario steps) with the error that the client must return. The cases cover the client's
+//! own errors and every error code of a node, both with and without the flag that the write may have been applied.
 
 use dynamo::operation::ErrorCode;
 use serde_json::{Value, json};

@@ -1,9 +1,10 @@
-//! Prints the tables of its README.md, in order and separated by blank lines, for `bench/figures` to publish.
+//! Prints the scalability tables of this crate's README.md, in order and separated by blank lines, for `bench/figures`
+//! to publish.
 //!
 //!     cargo run --release -p quorate-scale -- NODES GOSSIP_NODES
 //!
-//! The arguments are the largest cluster sizes. Gossip has its own, because each member remembers all others, so time
-//! and memory grow at least quadratically.
+//! The arguments are the largest cluster sizes to measure. Gossip has a separate limit, because each member tracks all
+//! others, so time and memory grow at least quadratically.
 
 use std::process::ExitCode;
 

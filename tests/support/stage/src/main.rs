@@ -1,7 +1,7 @@
 //! The fake cluster as a process, for scenarios in any language: `quorate-stage [NODES]`, three nodes by default.
 //!
-//! It prints `{"ready": true, "endpoints": "…", "nodes": […]}`, then reads one command a line, as JSON, and answers
-//! each under its `id`. It ends with its input. The commands are listed in [`commands`].
+//! It prints `{"ready": true, "endpoints": "…", "nodes": […]}`, then reads one JSON command per line, and sends each a
+//! reply with the same `id`. It exits when standard input closes. The commands are listed in [`commands`].
 
 mod commands;
 
