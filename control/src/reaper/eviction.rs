@@ -26,8 +26,8 @@ use super::{
 };
 use crate::{Cache, ClusterState, Host};
 
-/// How long clients are asked to retry writes to an overflowing cache before it is reported as full. Less than their
-/// default timeout, so that cache adapters get the error on which they skip a write.
+/// How long a cache may overflow before it is reported as full, which makes cache adapters skip their writes. Until
+/// then, clients are asked to retry. A write that times out meanwhile fails as `unavailable`.
 const OVERFLOW_WAIT: Duration = Duration::from_secs(3);
 
 /// A node that is warming up leaves an overflowing cache to the other owners for this long.
