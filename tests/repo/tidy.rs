@@ -490,6 +490,7 @@ fn without_header(code: &str) -> String {
 
 /// Evaluated only where the switches are constants, so this does not compile if anything that is built together with
 /// these tests enables the bug bank: Cargo unifies features, and the server would have it, too.
+#[cfg(not(clippy))] // Clippy checks the workspace with the failpoints.
 const _: () = assert!(!dynamo::bug::is_on(dynamo::bug::Bug::AcknowledgeBeforeDurable));
 
 #[test]

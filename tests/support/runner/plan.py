@@ -258,13 +258,14 @@ class Plan:
         yield Job("sdk-node: generated files are up to date", generated, missing=self._no_node)
         yield Job("install: npm package", ["tests/clients/install", "--package", "npm"], missing=self._no_node)
 
-    def _clippy(self, packages: str) -> Job:
-        clippy = ["cargo", "clippy", "--profile=ci", packages, "--all-targets", "--locked", "--", "-D", "warnings"]
+    def _clippy(self, *selection: str) -> Job:
+        clippy = ["cargo", "clippy", "--profile=ci", *selection, "--all-targets", "--locked", "--", "-D", "warnings"]
         return Job("lint: clippy", clippy, Lane.CARGO, environment=WRAPPER, missing=tools.lacks_clippy())
 
     def _compilations(self) -> Iterator[Job]:
         """Jobs that run the compiler. Those that generate code for the workspace a second time are long."""
-        yield self._clippy("--workspace")
+        # With the failpoints, which the CI tier would otherwise never compile.
+        yield self._clippy("--workspace", "--features=quorate-sim/bugs")
         # Without micromamba it compiles cargo-deny first.
         yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
         yield Job("lint: oldest Rust", ["tests/repo/oldest-rust"], Lane.CARGO, is_long=True)
