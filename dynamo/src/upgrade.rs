@@ -98,8 +98,10 @@ impl ClusterVersion {
     pub const SETTINGS: Self = Self(3);
     /// Release 0.3.0: records that stop late attempts of retried writes.
     pub const FENCES: Self = Self(4);
+    /// Release 0.5.0: conditional writes outside strong buckets, and absolute deadlines for forwarded writes.
+    pub const CONDITIONS: Self = Self(5);
     /// The newest that this program supports.
-    pub const NEWEST: Self = Self::FENCES;
+    pub const NEWEST: Self = Self::CONDITIONS;
 
     /// Whether a node of a cluster with this version talks to a program that supports versions up to `supported`.
     pub fn admits(self, supported: Self) -> bool {

@@ -118,7 +118,7 @@ def test_a_cache_that_is_full_of_tombstones_skips_writes_until_the_node_returns(
         ring, quota, page = world.start("eu", 3, {"max_bytes": 2 << 20}), 40_000, bytes(200)
         url = f"quorate://{ring.cluster.endpoints}/pages?timeout=30s"
         cache = quorate.django.Cache(url, {"OPTIONS": {"max_bytes": quota}})
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
         cache.set("home", "old")
         ring.nodes[2].kill()
         wait_for(lambda: ring.metric("reap_waiting") >= 2)

@@ -38,19 +38,19 @@ def test_finalization_is_pending_until_every_member_takes_part(operator):
     newcomer = operator.cluster.add_node()
     until("n4 waits to join", lambda: operator.ask("status", "--summary")["waiting"] == ["n4"])
     assert format_of(newcomer) == 5
-    assert operator.ask("upgrade", "finalize") == {"cluster_version": 4, "changed": True}
-    assert operator.ask("upgrade", "finalise") == {"cluster_version": 4, "changed": False}
+    assert operator.ask("upgrade", "finalize") == {"cluster_version": 5, "changed": True}
+    assert operator.ask("upgrade", "finalise") == {"cluster_version": 5, "changed": False}
     operator.commit_ring()
     assert [format_of(node) for node in nodes] == [7] * 4
     assert "upgrade" not in operator.run("status", "--summary")
-    assert {'quorate_upgrade_state{state="complete"} 1.0', "quorate_cluster_version 4.0"} <= metrics(newcomer)
+    assert {'quorate_upgrade_state{state="complete"} 1.0', "quorate_cluster_version 5.0"} <= metrics(newcomer)
 
     # The version is stored, not only learned from peers.
     for node in nodes:
         node.kill()
     n1.start()
     n1.wait()
-    assert "quorate_cluster_version 4.0" in metrics(n1)
+    assert "quorate_cluster_version 5.0" in metrics(n1)
 
 
 @pytest.mark.parametrize("victim", [0, 2], ids=["the coordinator", "another member"])
@@ -104,7 +104,7 @@ def test_a_backup_is_not_restored_into_a_lower_version(tmp_path: Path) -> None:
         source.run("backup", "create", str(tmp_path))
         for selection in ([], ["--bucket", "default"]):
             message = target.run("backup", "restore", str(tmp_path), *selection, code=EXIT_REFUSED)
-            assert "the backup needs cluster version 4, but this cluster has 3" in message
+            assert "the backup needs cluster version 5, but this cluster has 3" in message
         assert target.run("kv", "scan") == ""
         target.run("upgrade", "finalize")
         target.run("backup", "restore", str(tmp_path))

@@ -20,7 +20,7 @@ def test_a_node_catches_up_with_peers_of_the_other_release(upgraded: list[int]) 
     subprocess.run([Path(__file__).with_name("build-releases"), RELEASES], check=True)
     with Regions() as world:
         ring = Region("ring", world.enter_context(Cluster(3, program=RELEASES / "5880542b" / "quorate")), world)
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
         for number in upgraded:
             node = ring.nodes[number]
             node.stop()

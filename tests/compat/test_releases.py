@@ -243,14 +243,14 @@ def test_an_old_node_blocks_finalization_and_is_refused_afterwards(release, vers
         waiting = cluster.add_node(program=release)
         until("n4 waits to join", lambda: operator.ask("status", "--summary")["waiting"] == ["n4"])
         operator.run("upgrade", "finalize")
-        assert f"it supports cluster version {version}, and this cluster has version 4" in waiting.wait_for_exit()
+        assert f"it supports cluster version {version}, and this cluster has version 5" in waiting.wait_for_exit()
         assert "this release is too old for the cluster" in cluster.add_node(program=release).wait_for_exit()
 
         n3.stop()
         before = {file: file.read_bytes() for file in (n3.data / "data").rglob("*") if file.is_file()}
         n3.program = release
         n3.start()
-        assert '"quorate data directory, format 7"' in n3.wait_for_exit()
+        assert '"quorate data directory, format 8"' in n3.wait_for_exit()
         assert all(file.read_bytes() == content for file, content in before.items())
 
         for node in (n3, waiting):

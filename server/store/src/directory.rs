@@ -75,6 +75,9 @@ const FORMAT_LINE_6: &str = "quorate data directory, format 6";
 /// The format of a directory that is prepared for [`ClusterVersion::FENCES`].
 const FORMAT_LINE_7: &str = "quorate data directory, format 7";
 
+/// The format of a directory that is prepared for [`ClusterVersion::CONDITIONS`].
+const FORMAT_LINE_8: &str = "quorate data directory, format 8";
+
 /// The format without blocks of records.
 const FORMAT_LINE_4: &str = "quorate data directory, format 4";
 
@@ -287,6 +290,7 @@ impl Directory {
         let line = match version {
             ClusterVersion::SETTINGS => FORMAT_LINE_6,
             ClusterVersion::FENCES => FORMAT_LINE_7,
+            ClusterVersion::CONDITIONS => FORMAT_LINE_8,
             _ => unreachable!("cluster version {version} has no directory format of its own"),
         };
         let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{line}\n"));
@@ -533,6 +537,7 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
         Err(error) => return Err(OpenError::io(path, "could not read the format")(error)),
     };
     match text.lines().next().unwrap_or_default() {
+        FORMAT_LINE_8 => Ok(Format::Prepared(ClusterVersion::CONDITIONS)),
         FORMAT_LINE_7 => Ok(Format::Prepared(ClusterVersion::FENCES)),
         FORMAT_LINE_6 => Ok(Format::Prepared(ClusterVersion::SETTINGS)),
         FORMAT_LINE => Ok(Format::Current),
@@ -541,7 +546,7 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
         found => Err(OpenError::OtherFormat {
             path: path.to_owned(),
             found: format!("{found:?}"),
-            known: format!("{FORMAT_LINE_7:?}"),
+            known: format!("{FORMAT_LINE_8:?}"),
         }),
     }
 }

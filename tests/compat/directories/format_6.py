@@ -44,7 +44,7 @@ def test_both_regions_are_complete_before_and_after_finalization() -> None:
         assert formats() == {"7"}
     with serving():
         for address in (EU, US):
-            assert run(address, "upgrade status")["cluster_version"] == 4
+            assert run(address, "upgrade status")["cluster_version"] == 5
             check_access(address)
             check_settings(address)
         check_autopilot()

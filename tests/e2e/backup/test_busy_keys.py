@@ -10,7 +10,7 @@ def test_a_map_that_remembers_many_clients_is_restored_and_loaded(tmp_path):
     backups, dump = tmp_path / "backups", tmp_path / "dump.jsonl"
     with Regions() as world:
         old, new = (world.start(name, nodes, {"value_bytes_max": LIMIT}) for name, nodes in (("old", 3), ("new", 1)))
-        wait_for(lambda: old.metric("cluster_version") >= 12 and new.metric("cluster_version") >= 4)
+        wait_for(lambda: old.metric("cluster_version") >= 15 and new.metric("cluster_version") >= 5)
         # While an owner is down, no client is forgotten.
         old.nodes[2].stop()
         old.db.bucket("shop", level="quorum").map("page").put("text", CONTENT["text"])

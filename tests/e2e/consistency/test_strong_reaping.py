@@ -20,7 +20,7 @@ def replace(ring: Region, node: Node) -> None:
 def test_reaping_causes_an_event_only_for_deletes_without_a_majority_of_votes() -> None:
     with Regions() as world:
         ring = world.start("eu", 3, {"buckets.strong.conflict_rule": "strong"})
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
         bucket = ring.db.bucket("strong")
         for key, node in ((b"one vote", ring.nodes[1]), (b"two votes", ring.nodes[2])):
             node.kill()

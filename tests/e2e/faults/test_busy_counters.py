@@ -101,7 +101,7 @@ def ring() -> Iterator[Region]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     with Regions() as world:
         ring = world.start("eu", 3)
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
         yield ring
 
 

@@ -30,7 +30,7 @@ def world() -> Iterator[Regions]:
 
 
 def ensure(ring: Region, quota: int = QUOTA, rule: str = "lww") -> Bucket[bytes]:
-    wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+    wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
     return ring.db.ensure_bucket("cache", conflict_rule=rule, max_bytes=quota, when_full="evict")
 
 

@@ -15,7 +15,7 @@ KEYS, VALUE_BYTES, CEILING = 6_000, 4_000, 1_000_000
 def ring() -> Iterator[Region]:
     with Regions() as regions:
         ring = regions.start("ring", 3)
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
         yield ring
 
 

@@ -43,7 +43,7 @@ def running(*offsets: int) -> Iterator[Region]:
         node.clock.offset = offset
     with Regions() as world:
         ring = Region("eu", world.enter_context(cluster), world)
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(offsets))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(offsets))
         for rule in ("lww", "strong"):
             ring.db.ensure_bucket(rule, conflict_rule=rule)
         yield ring

@@ -21,7 +21,7 @@ class Mirror:
     """A bucket with a feed, and a consumer that keeps only its token between visits."""
 
     def __init__(self, ring: Region, name: str = "orders", retention: str = "1d", rule: str = "lww") -> None:
-        wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+        wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
         self.bucket: Bucket[bytes] = ring.db.ensure_bucket(name, conflict_rule=rule, feed=retention)
         self.values: dict[bytes, bytes] = {}
         self.token: str | None = None

@@ -28,7 +28,7 @@ def world() -> Iterator[Regions]:
 
 def ensure(ring: Region, rule: str, quota: int, when_full: str = "evict") -> Bucket[bytes]:
     # The nodes of a new cluster first have to agree on its version.
-    wait_for(lambda: ring.metric("cluster_version") >= 4 * len(ring.nodes))
+    wait_for(lambda: ring.metric("cluster_version") >= 5 * len(ring.nodes))
     return ring.db.ensure_bucket(rule, conflict_rule=rule, max_bytes=quota, when_full=when_full)
 
 

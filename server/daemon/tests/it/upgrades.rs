@@ -206,7 +206,7 @@ async fn exported_without_guard(client: &Client, key: &str) -> Result<Object, Fa
 #[test]
 fn a_lagging_owner_exports_a_shortened_ttl_to_an_older_backup() {
     local(async {
-        let (mut cluster, absent) = without_last_founder(4).await;
+        let (mut cluster, absent) = without_last_founder(5).await;
         let (client, store_key) = (cluster.client(0).await, address("k").store_key);
         let layout = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap();
         let view = layout.view(layout.partition(&store_key.id()));
@@ -291,8 +291,8 @@ fn settings_past_their_limits_change_nothing() {
         let before = peer.exchange(&first, None).await.unwrap();
         assert_eq!(peer.exchange(&second, Some(3)).await.unwrap_err().code, ErrorCode::TooLarge);
         let mut later = Settings::default();
-        assert_eq!(peer.exchange(&later, Some(5)).await.unwrap_err().code, ErrorCode::Unsupported);
-        later.raise(ClusterVersion(5));
+        assert_eq!(peer.exchange(&later, Some(6)).await.unwrap_err().code, ErrorCode::Unsupported);
+        later.raise(ClusterVersion(6));
         assert_eq!(peer.exchange(&later, None).await.unwrap_err().code, ErrorCode::Unsupported);
         assert_eq!(settings_of(&cluster, 0).await, before);
         assert_eq!(cluster.client(0).await.counter("cluster_version_prepared").await, 2);
@@ -338,7 +338,7 @@ fn a_feature_is_refused_with_the_name_of_the_member_that_lacks_it() {
 #[test]
 fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
     local(async {
-        let (mut cluster, last) = without_last_founder(4).await;
+        let (mut cluster, last) = without_last_founder(5).await;
         let client = cluster.client(0).await;
         // The last founder may still turn out to run c68df649, which has strong buckets.
         make_strong_without_last_founder(&client).await;
@@ -350,7 +350,7 @@ fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
         cluster.start_node(2);
         for node in 0..3 {
             let client = cluster.client(node).await;
-            until(async || client.counter("cluster_version").await == 4).await;
+            until(async || client.counter("cluster_version").await == 5).await;
         }
     });
 }
@@ -358,12 +358,12 @@ fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
 #[test]
 fn a_member_that_knows_a_later_layout_does_not_raise_the_version() {
     local(async {
-        let (cluster, last) = without_last_founder(4).await;
+        let (cluster, last) = without_last_founder(5).await;
         let prepared = NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST };
         let client = cluster.client(0).await;
         Peer::connect_at_epoch(&cluster, 0, last, Release::Reporting(prepared), 2).await.unwrap();
         assert_eq!(client.counter("cluster_version").await, 1);
         Peer::connect(&cluster, 0, last, Release::Reporting(prepared)).await.unwrap();
-        assert_eq!(client.counter("cluster_version").await, 4);
+        assert_eq!(client.counter("cluster_version").await, 5);
     });
 }

@@ -249,7 +249,7 @@ impl Host for SimHost {
     }
 
     fn versions(&self) -> NodeVersions {
-        let version = ClusterVersion::FENCES;
+        let version = ClusterVersion::NEWEST;
         NodeVersions { supported: version, prepared: version, cluster: version }
     }
 
