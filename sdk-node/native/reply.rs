@@ -69,8 +69,8 @@ impl Writer {
                 Kind::Exists
             }
             Answer::Stored(stored) | Answer::Updated(Some(stored)) => self.stored(&stored),
-            Answer::Reads(items) => self.many(items, |writer, lookup| writer.lookup(&lookup)),
-            Answer::Writes(items) => self.many(items, |writer, stored| writer.stored(&stored)),
+            Answer::Reads(items) => self.many(items, false, |writer, lookup| writer.lookup(&lookup)),
+            Answer::Writes(items) => self.many(items, true, |writer, stored| writer.stored(&stored)),
             Answer::Values(values) => {
                 self.count(values.len());
                 values.iter().for_each(|value| self.value(value));
@@ -131,7 +131,9 @@ impl Writer {
         Kind::Stored
     }
 
-    fn many<T>(&mut self, items: Vec<Result<T, Error>>, write: impl Fn(&mut Self, T) -> Kind) -> Kind {
+    /// Encodes the error of the whole batch, if any, and then each result.
+    fn many<T>(&mut self, items: Vec<Result<T, Error>>, writes: bool, write: impl Fn(&mut Self, T) -> Kind) -> Kind {
+        self.part(|writer| Error::of_batch(&items, writes).map_or(Kind::Done, |error| writer.error(&error)));
         self.count(items.len());
         for item in items {
             self.part(|writer| match item {

@@ -19,6 +19,7 @@ import { acquire } from './lock.js';
 import type { Lock } from './lock.js';
 import { checkedSignal, integer, itemCount, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wrongType } from './options.js';
 import type {
+  BatchOptions,
   BucketOptions,
   CallOptions,
   Codec,
@@ -59,6 +60,8 @@ import { inTime } from './update.js';
 import { readExplanation } from './view.js';
 import type { Explanation } from './view.js';
 import { changeOf, Watch } from './watch.js';
+
+type PutEntries<T> = Iterable<readonly [Key, Input<T>]> | Iterable<PutEntry<T>>;
 
 /**
  * Computes the value to write from the values read. The array is empty if the key is absent, and has several values
@@ -196,21 +199,30 @@ export abstract class Keyspace<T = Buffer> {
     return ask(this, Opcode.Delete, names.DELETE_OPTIONS, options, readStored, () => [deleteOf(key, options)]);
   }
 
-  /** Reads multiple keys. Returns one result per key, in input order: the values, `null`, or the error. */
-  getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<Array<Found<T> | null | QuorateError>> {
+  /**
+   * Reads multiple keys. Returns one result per key, in input order: the values or `null`.
+   *
+   * If any read fails, rejects with a {@link QuorateError} that has all `results`.
+   */
+  getMany(keys: Iterable<Key>, options?: ReadOptions & BatchOptions<false>): Promise<Array<Found<T> | null>>;
+  /** With `returnErrors`, returns each error in the place of its result. */
+  getMany(keys: Iterable<Key>, options: ReadOptions & BatchOptions): Promise<Array<Found<T> | null | QuorateError>>;
+  getMany(keys: Iterable<Key>, options?: ReadOptions & BatchOptions): Promise<Array<Found<T> | null | QuorateError>> {
     let asked: Key[] = [];
     const read = (): Key[] => (asked = itemsOf('keys', keys, (key) => kept(textOf('key', key))));
-    const readFoundMany = many((reply, kind, _bridge, at) => this.#found(reply, kind, asked[at]!));
-    return ask(this, Opcode.GetMany, names.CALL_OPTIONS, options, readFoundMany, () => [read()]);
+    const readFoundMany = many(options, (reply, kind, _bridge, at) => this.#found(reply, kind, asked[at]!));
+    return ask(this, Opcode.GetMany, names.GET_MANY_OPTIONS, options, readFoundMany, () => [read()]);
   }
 
   /**
    * Writes multiple values, given as a `Map`, key-value pairs or entries. Returns one result per entry, in input order.
+   *
+   * If any write fails, rejects with a {@link QuorateError} that has all `results`. The other writes still apply.
    */
-  putMany(
-    entries: Iterable<readonly [Key, Input<T>]> | Iterable<PutEntry<T>>,
-    options?: PutManyOptions,
-  ): Promise<Array<Stored | QuorateError>> {
+  putMany(entries: PutEntries<T>, options?: PutManyOptions & BatchOptions<false>): Promise<Stored[]>;
+  /** With `returnErrors`, returns each error in the place of its result. */
+  putMany(entries: PutEntries<T>, options: PutManyOptions & BatchOptions): Promise<Array<Stored | QuorateError>>;
+  putMany(entries: PutEntries<T>, options?: PutManyOptions & BatchOptions): Promise<Array<Stored | QuorateError>> {
     const read = (): Put[] => {
       const ttlMs = milliseconds('ttlMs', options?.ttlMs) || this.defaults.ttlMs;
       return itemsOf<readonly [Key, Input<T>] | PutEntry<T>, Put>('entries', entries, (entry) => {
@@ -223,11 +235,14 @@ export abstract class Keyspace<T = Buffer> {
         return { ...put, key: kept(put.key), value: kept(put.value) };
       });
     };
-    return ask(this, Opcode.PutMany, names.CHANGE_OPTIONS, options, readStoredMany, () => [read()]);
+    return ask(this, Opcode.PutMany, names.PUT_MANY_OPTIONS, options, many(options, readStored), () => [read()]);
   }
 
-  /** Deletes multiple keys. Returns one result per key, in input order. */
-  deleteMany(keys: Iterable<Key | DeleteEntry>, options?: WriteOptions): Promise<Array<Stored | QuorateError>> {
+  /** Deletes multiple keys. Returns one result per key, in input order. Fails as `putMany` does. */
+  deleteMany(keys: Iterable<Key | DeleteEntry>, options?: WriteOptions & BatchOptions<false>): Promise<Stored[]>;
+  /** With `returnErrors`, returns each error in the place of its result. */
+  deleteMany(keys: Iterable<Key | DeleteEntry>, options: WriteOptions & BatchOptions): Promise<Array<Stored | QuorateError>>;
+  deleteMany(keys: Iterable<Key | DeleteEntry>, options?: WriteOptions & BatchOptions): Promise<Array<Stored | QuorateError>> {
     const read = (): Delete[] =>
       itemsOf('keys', keys, (entry) => {
         const isKey = typeof entry === 'string' || types.isUint8Array(entry);
@@ -235,7 +250,7 @@ export abstract class Keyspace<T = Buffer> {
         names.DELETE_ENTRY.check(isKey ? undefined : entry);
         return { key: kept(key), context };
       });
-    return ask(this, Opcode.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, () => [read()]);
+    return ask(this, Opcode.DeleteMany, names.DELETE_MANY_OPTIONS, options, many(options, readStored), () => [read()]);
   }
 
   /**
@@ -572,13 +587,22 @@ function readUpdated(reply: Reply, kind: Kind, bridge: Bridge): Stored | undefin
   return kind === Kind.Again ? undefined : readStored(reply, kind, bridge);
 }
 
-/** Reads the results of a batch; each may be an error. */
-function many<T>(read: (reply: Reply, kind: Kind, bridge: Bridge, at: number) => T): Read<Array<T | QuorateError>> {
-  return (reply, _kind, bridge) =>
-    reply.list(reply.u32(), (at) => {
+/** Reads the results of a batch. If any is an error, throws the batch's error unless the caller has asked for them. */
+function many<T>(
+  options: BatchOptions | undefined,
+  read: (reply: Reply, kind: Kind, bridge: Bridge, at: number) => T,
+): Read<Array<T | QuorateError>> {
+  const returnErrors = options?.returnErrors === true;
+  return (reply, _kind, bridge) => {
+    const [outcome, failure] = reply.part();
+    const results = reply.list(reply.u32(), (at) => {
       const [kind, part] = reply.part();
       return kind === Kind.Failed ? part.error() : read(part, kind, bridge, at);
     });
+    if (outcome === Kind.Failed && !returnErrors) {
+      // Not enumerable, so that logging the error does not print the values.
+      throw Object.defineProperty(failure.error(), 'results', { value: results, writable: true, configurable: true });
+    }
+    return results;
+  };
 }
-
-const readStoredMany = many(readStored);

@@ -33,6 +33,13 @@ export class QuorateError extends Error implements ErrorDetails {
   readonly elapsedMs: number;
   readonly need: number | undefined;
   readonly got: number | undefined;
+  /**
+   * If entries of a batch failed, the result or error of every entry, in input order.
+   *
+   * The batch's error has the class and code of the first failure that is not retryable, or else of the first failure.
+   * It is `maybeApplied` if any write succeeded or may have.
+   */
+  declare readonly results?: readonly unknown[];
 
   constructor(message: string, details: ErrorDetails) {
     super(message);

@@ -102,6 +102,12 @@ export interface PutManyOptions extends WriteOptions {
   readonly ttlMs?: number | undefined;
 }
 
+/** Options for `getMany`, `putMany` and `deleteMany`. */
+export interface BatchOptions<R extends boolean = boolean> {
+  /** Returns the error of each failed entry in its place, instead of rejecting the call. */
+  readonly returnErrors?: R | undefined;
+}
+
 /** An entry for `putMany`, with per-entry options. */
 export interface PutEntry<T = Buffer> {
   readonly key: Key;

@@ -167,12 +167,14 @@ export const VIEW_OPTIONS = new OptionNames(`${CALL} bigint`, [LEVELS]);
 export const WAIT_OPTIONS = new OptionNames('timeoutMs signal', []);
 export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs expiresAt`, [...WRITE, ...EXPIRING]);
 export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, [...WRITE, PART]);
-export const DELETE_MANY_OPTIONS = new OptionNames(CALL, [...WRITE, PART]);
+export const GET_MANY_OPTIONS = new OptionNames(`${CALL} returnErrors`, [LEVELS]);
+export const PUT_MANY_OPTIONS = new OptionNames(`${CALL} ttlMs returnErrors`, [...WRITE, ...EXPIRING, BOUNDS]);
+export const DELETE_MANY_OPTIONS = new OptionNames(`${CALL} returnErrors`, [...WRITE, PART]);
 export const DELETE_ENTRY = new OptionNames('key context', [VERSIONS, EACH_QUORUM], false);
 /** For deleting a counter, set or map. */
 export const CLEAR_OPTIONS: OptionNames = new DeleteAllOptionNames(CALL, [...WRITE, SELECTION]);
 export const EMPTY_BUCKET_OPTIONS = new OptionNames('timeoutMs signal', [SELECTION, EACH_QUORUM]);
-/** Of `putMany`, `update`, `compareAndSet`, and the changes of counters, sets and maps. */
+/** Of `update`, `compareAndSet`, and the changes of counters, sets and maps. */
 export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING, BOUNDS]);
 export const INCREMENT_OPTIONS = new OptionNames(`${CALL} ttlMs minimum maximum`, [...WRITE, ...EXPIRING, BOUNDS]);
 export const EXPIRE_OPTIONS: OptionNames = new ExactOptionNames(CALL);

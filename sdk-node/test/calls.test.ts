@@ -81,7 +81,7 @@ it('a batch takes maps, pairs, and entries with options of their own', async () 
   const [large, fleeting] = await db.putMany([
     { key: 'large', value: Buffer.alloc(2 ** 20 + 1) },
     { key: 'fleeting', value: 'c', ttlMs: 60_000 },
-  ]);
+  ], { returnErrors: true });
   assert.ok(large instanceof TooLargeError && fleeting instanceof Stored);
 });
 

@@ -158,7 +158,7 @@ describe('ten thousand calls at once', () => {
       }
     };
     const ended = await frozen(async () => {
-      const many = db.getMany(range(1000, (at) => `frozen ${at}`));
+      const many = db.getMany(range(1000, (at) => `frozen ${at}`), { returnErrors: true });
       const single = await Promise.all([
         ending(db.update('frozen', (values) => Buffer.concat(values))),
         ending(scan()),

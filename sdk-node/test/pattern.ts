@@ -107,7 +107,8 @@ export function shown(result: unknown): Fields {
   if (result instanceof QuorateError) {
     const { code, retryable, maybeApplied, attempts, node, need, got } = result;
     const kind = result.constructor.name.replace(/Error$/, '');
-    return { is: 'error', kind, code, retryable, maybe_applied: maybeApplied, attempts, node: node ?? null, need: need ?? null, got: got ?? null };
+    const batch: Fields = result.results === undefined ? {} : { results: result.results.map(shown) };
+    return { ...batch, is: 'error', kind, code, retryable, maybe_applied: maybeApplied, attempts, node: node ?? null, need: need ?? null, got: got ?? null };
   }
   if (result instanceof Found) {
     return found(result);

@@ -38,9 +38,9 @@ const CALLS: Record<string, string[]> = {
   wait_lost: ['lock'],
   renew: ['lock'],
   release: ['lock'],
-  get_many: ['keys'],
-  put_many: ['entries', 'ttl_ms'],
-  delete_many: ['keys'],
+  get_many: ['keys', 'return_errors'],
+  put_many: ['entries', 'ttl_ms', 'return_errors'],
+  delete_many: ['keys', 'return_errors'],
   counter: ['key', 'call', 'by', 'ttl_ms'],
   set: ['key', 'call', 'members', 'ttl_ms'],
   map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'changes', 'ttl_ms'],
@@ -78,6 +78,7 @@ const OPTIONS: Record<string, string> = {
   values: 'values',
   limit: 'limit',
   reverse: 'reverse',
+  return_errors: 'returnErrors',
 };
 const CALL_FIELDS = ['level', 'r', 'w', 'n', 'timeout_ms'];
 const SETTINGS: Record<string, keyof ClientOptions> = {

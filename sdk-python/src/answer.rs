@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use pyo3::{
-    Bound, IntoPyObject, Py, PyAny, PyResult, Python,
+    Bound, IntoPyObject, Py, PyAny, PyErr, PyResult, Python,
     sync::PyOnceLock,
     types::{PyAnyMethods, PyBool, PyBytes, PyDict, PyDictMethods, PyList, PyNone},
 };
@@ -28,8 +28,10 @@ pub(crate) enum Shape {
     Found(Bytes),
     /// `Found`, or an `Absent` with the context.
     Lookup(Bytes),
-    /// A list of `Found`, `None` and exceptions.
-    Many(Vec<Bytes>),
+    /// A list of `Found` and `None`. If the flag is set, it also has the exceptions, which are otherwise raised.
+    Reads(Vec<Bytes>, bool),
+    /// A list of `Stored`, with the same flag.
+    Writes(bool),
     /// A list of decoded values.
     Decoded(Bytes),
     /// A `Page` of a group (keys stored together in sorted order, like a Cassandra partition).
@@ -55,11 +57,15 @@ impl<'py> Conversion<'_, 'py> {
             (Answer::Read(lookup), Shape::Found(key) | Shape::Lookup(key)) => self.found((lookup, key)),
             (Answer::Exists(exists), _) => Ok(PyBool::new(py, exists).to_owned().into_any()),
             (Answer::Stored(stored) | Answer::Updated(Some(stored)), _) => self.stored(stored),
-            (Answer::Reads(results), Shape::Many(keys)) => {
+            (Answer::Reads(results), Shape::Reads(keys, return_errors)) => {
+                let failure = Error::of_batch(&results, false).filter(|_| !return_errors);
                 let results = results.into_iter().zip(keys).map(|(result, key)| result.map(|lookup| (lookup, key)));
-                self.each(results, Self::found)
+                self.each(results, failure, Self::found)
             }
-            (Answer::Writes(results), _) => self.each(results.into_iter(), Self::stored),
+            (Answer::Writes(results), Shape::Writes(return_errors)) => {
+                let failure = Error::of_batch(&results, true).filter(|_| !return_errors);
+                self.each(results.into_iter(), failure, Self::stored)
+            }
             (Answer::Values(values), Shape::Decoded(key)) => {
                 let (origin, codec) = (self.bucket.origin(key), self.bucket.format().codec.as_ref());
                 let decoded = values.iter().map(|value| origin.decode(codec, &PyBytes::new(py, value)));
@@ -77,7 +83,7 @@ impl<'py> Conversion<'_, 'py> {
             (Answer::Explanation(explanation), _) => values::explanation(py, &explanation, &self.names.layout),
             (Answer::Stats(stats), _) => values::stats(py, &stats),
             (Answer::Pings(pings), _) => self.pings(pings),
-            (Answer::Read(_) | Answer::Reads(_) | Answer::Connected(_) | Answer::Event(_), _) => {
+            (Answer::Read(_) | Answer::Reads(_) | Answer::Writes(_) | Answer::Connected(_) | Answer::Event(_), _) => {
                 Err(error::unforeseen(py, "the native client returned an answer of the wrong kind"))
             }
         }
@@ -99,18 +105,22 @@ impl<'py> Conversion<'_, 'py> {
         Ok(PyList::new(self.py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
     }
 
-    /// Builds a list with one item per result: its value, or its exception.
+    /// Builds a list with one item per result: its value, or its exception. Raises `failure` with that list, if given.
     fn each<T>(
         &self,
         results: impl Iterator<Item = Result<T, Error>>,
+        failure: Option<Error>,
         convert: fn(&Self, T) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let object = |result| match result {
             Ok(value) => convert(self, value),
             Err(error) => error::exception(self.py, &error),
         };
-        let objects = results.map(object).collect::<PyResult<Vec<_>>>()?;
-        Ok(PyList::new(self.py, objects)?.into_any())
+        let objects = PyList::new(self.py, results.map(object).collect::<PyResult<Vec<_>>>()?)?;
+        let Some(failure) = failure else { return Ok(objects.into_any()) };
+        let exception = error::exception(self.py, &failure)?;
+        exception.setattr("results", objects)?;
+        Err(PyErr::from_value(exception))
     }
 
     fn pings(&self, pings: Vec<Pinged>) -> PyResult<Bound<'py, PyAny>> {

@@ -170,7 +170,8 @@ def shown(result: Any) -> dict[str, Any]:
         case quorate.QuorateError():
             fields = ("code", "retryable", "maybe_applied", "attempts", "node", "need", "got")
             kind = type(result).__name__.removesuffix("Error")
-            return {"is": "error", "kind": kind, **{field: getattr(result, field) for field in fields}}
+            batch = {"results": [shown(item) for item in result.results]} if result.results else {}
+            return {"is": "error", "kind": kind, **{field: getattr(result, field) for field in fields}, **batch}
         case quorate.Found():
             siblings = sorted(result.siblings, key=lambda sibling: sibling.value)
             assert sorted(cast("quorate.Found", result).values) == [sibling.value for sibling in siblings]

@@ -67,7 +67,7 @@ def test_batches_take_mappings_and_iterators(db: Client, key: str) -> None:
 def test_entries_of_a_batch_may_have_contexts(db: Client, key: str) -> None:
     seen = db.put(key, "1").context
     entries: list[Any] = [(key, b"2", seen), (f"{key} of another", b"2", seen), (f"{key} without", b"2", None)]
-    replaced, refused, written = db.put_many(entries)
+    replaced, refused, written = db.put_many(entries, return_errors=True)
     assert isinstance(replaced, Stored) and replaced.siblings == 1 and isinstance(written, Stored)
     assert isinstance(refused, quorate.InvalidRequestError)
 

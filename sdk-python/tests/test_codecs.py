@@ -234,14 +234,14 @@ def test_batches_updates_resolvers_and_scans_use_the_codec(db: Client) -> None:
     assert_type(products, Bucket[Product])
     products.put_many({"tea": Product(2)})
     products.put("tea", Product(1), context=Context.EMPTY)
-    found, absent = products.get_many(["tea", "jam"], raise_errors=True)
+    found, absent = products.get_many(["tea", "jam"])
     assert found and absent is None
     assert (found.values, found.value, found.json()["price"]) == ((Product(2), Product(1)), Product(2), 2)
     products.update("tea", lambda seen: Product(sum(product.price for product in seen)))
     assert [item.value.price for item in products.scan(values=True)] == [3]
     assert assert_type(products.get_value("jam", 0), Product | int) == 0
     with pytest.raises(quorate.InvalidRequestError):
-        products.get_many(["tea", ""], raise_errors=True)
+        products.get_many(["tea", ""])
 
     states = db.bucket("strong", codec=codecs.json)
     states.put("coded", {"a": 1, "b": 2})

@@ -171,7 +171,7 @@ def test_threads_that_wait_for_frozen_nodes_end_by_their_deadline(nodes: LocalCl
 
         with frozen(nodes):
             latest = max(in_threads(60, work))
-            results = db.get_many([f"frozen {at}" for at in range(1000)])
+            results = db.get_many([f"frozen {at}" for at in range(1000)], return_errors=True)
         print(f"the latest of 60 threads that had {timeout} s ended after {latest:.3f} s")
         assert latest <= timeout + LATE_SECONDS
         assert len(results) == 1000 and all(isinstance(result, ENDS) for result in results)

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt;
+use futures_util::TryStreamExt;
 use quorate::{Client, Error};
 
 /// The number of records in this example.
@@ -17,11 +17,11 @@ async fn main() -> Result<(), Error> {
     let key = |at: usize| format!("record-{at:06}");
 
     let began = Instant::now();
-    let stored = records.put_many((0..RECORDS).map(|at| (key(at), format!("value of {at}")))).await;
-    report("put", began, check(stored)?);
+    let stored = records.put_many((0..RECORDS).map(|at| (key(at), format!("value of {at}")))).await?;
+    report("put", began, stored);
 
     let began = Instant::now();
-    let found = check(records.get_many((0..RECORDS).map(key)).await)?;
+    let found = records.get_many((0..RECORDS).map(key)).await?;
     for (at, found) in found.iter().enumerate() {
         let value = found.as_ref().map(|found| found.value()).transpose()?;
         assert_eq!(value.map(|value| &value[..]), Some(format!("value of {at}").as_bytes()));
@@ -29,22 +29,16 @@ async fn main() -> Result<(), Error> {
     report("got", began, found);
 
     let began = Instant::now();
-    let scanned: Vec<_> = records.scan().collect().await;
-    let scanned = check(scanned)?;
+    let scanned: Vec<_> = records.scan().try_collect().await?;
     assert_eq!(scanned.len(), RECORDS);
     report("scanned", began, scanned);
 
     let began = Instant::now();
-    report("deleted", began, check(records.delete_many((0..RECORDS).map(key)).await)?);
+    report("deleted", began, records.delete_many((0..RECORDS).map(key)).await?);
     let stats = db.stats().await?;
     println!("{} operations in {} calls, {} retries", stats.operations_sent, stats.calls, stats.retries);
     db.close().await;
     Ok(())
-}
-
-/// Returns all values, or the first error.
-fn check<T>(results: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
-    results.into_iter().collect()
 }
 
 fn report<T>(what: &str, began: Instant, results: Vec<T>) {

@@ -206,7 +206,7 @@ impl Bucket {
         Exists(self.request(key, Action::Get { without_values: true }))
     }
 
-    /// Reads multiple keys and returns one result per key.
+    /// Reads multiple keys and returns one result per key. Fails if any read does: see [`Batch`].
     pub fn get_many<K: IntoBytes>(&self, keys: impl IntoIterator<Item = K>) -> Batch<Option<Found>> {
         let get = |key: K| Ok(self.operation(key, Action::Get { without_values: false }));
         self.batch(keys.into_iter().map(get), |reply| Lookup::from_reply(reply).map(Lookup::found)).with_keys()
@@ -220,9 +220,7 @@ impl Bucket {
     /// # async fn example(carts: Bucket) -> Result<(), quorate::Error> {
     /// let seen = carts.get("ann").lookup().await?;
     /// let entries = [PutEntry::new("ann", "milk, bread").context(seen.context()), PutEntry::new("bob", "tea")];
-    /// for stored in carts.put_many(entries).await {
-    ///     stored?;
-    /// }
+    /// carts.put_many(entries).await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -262,6 +262,20 @@ impl Error {
         kind(details)
     }
 
+    /// The error of a whole batch, if any of its operations failed: [`BatchError::error`](crate::BatchError::error).
+    #[doc(hidden)]
+    pub fn of_batch<T>(results: &[Result<T, Self>], writes: bool) -> Option<Self> {
+        let failures = || results.iter().enumerate().filter_map(|(at, result)| Some((at, result.as_ref().err()?)));
+        // Retrying the batch can succeed only if every failure is retryable.
+        let (at, cause) = failures().min_by_key(|(_, error)| error.retryable())?;
+        let (failed, count) = (failures().count(), results.len());
+        let is_partial = writes && failed < count;
+        let others = if is_partial { ", and the rest were applied" } else { "" };
+        let mut error = cause.clone().in_context(&format!("{failed} of {count} entries failed{others}; entry {at}"));
+        error.details_mut().0.maybe_applied = is_partial || failures().any(|(_, error)| error.maybe_applied());
+        Some(error)
+    }
+
     /// The backoff that the node requested before another attempt, or zero if it requested none.
     pub(crate) fn retry_after(&self) -> Duration {
         self.fields().retry_after

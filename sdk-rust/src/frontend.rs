@@ -63,7 +63,7 @@ impl Frontend {
 
     /// Runs an operation in a session.
     pub async fn execute(&self, session: &Session, operation: Operation) -> Result<Reply, Error> {
-        self.0.bucket("default").session(session).batch([Ok(operation)].into_iter(), Ok).await.remove(0)
+        self.0.bucket("default").session(session).batch([Ok(operation)].into_iter(), Ok).return_errors().await.remove(0)
     }
 
     /// Visits the owners of every partition, as emptying a bucket does.

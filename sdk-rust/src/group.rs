@@ -91,12 +91,8 @@ impl Group {
             let page = self.list().reverse().end(rest.clone()).limit(PAGE_ITEMS_MAX).after(&after).await;
             let page = page.map_err(|error| error.with_doubt(deleted > 0))?;
             let keys: Vec<Bytes> = page.items.into_iter().map(|item| item.key).collect();
-            let results = self.delete_many(keys).await;
-            deleted += results.iter().flatten().count() as u64;
-            if let Some(error) = results.into_iter().filter_map(Result::err).max_by_key(Error::maybe_applied) {
-                let is_partial = deleted > 0 || error.maybe_applied();
-                return Err(error.with_doubt(is_partial));
-            }
+            let results = self.delete_many(keys).await.map_err(|batch| batch.error.with_doubt(deleted > 0))?;
+            deleted += results.len() as u64;
             next = page.next;
         }
         Ok(deleted)

@@ -118,7 +118,7 @@ pub use found::{Absent, Found, Lookup, Stored};
 pub use group::Group;
 pub use list::{List, Page};
 pub use lock::{Lock, LockRequest};
-pub use many::Batch;
+pub use many::{Batch, BatchError};
 pub use node::{Held, Hint, Inspection, Node};
 pub use object::Object;
 pub use ranking::{Ranking, RankingPage};

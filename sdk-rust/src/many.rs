@@ -1,9 +1,11 @@
 //! The future of a batch call, such as `get_many`. It executes many operations with a single waker, keeps a bounded
-//! number of them in flight, and resolves to one result for each.
+//! number of them in flight, and fails if any of them does.
 
 pub(crate) mod running;
 
 use std::{
+    fmt,
+    future::poll_fn,
     pin::Pin,
     sync::{Mutex, PoisonError},
     task::{Context, Poll, ready},
@@ -19,8 +21,8 @@ use tokio::sync::oneshot;
 use crate::{Error, Found, deadline::Until, found::Origin};
 use running::{BatchOptions, Receiver, Replies, RunningBatch};
 
-/// A batch of operations. Resolves to one result per operation, in input order. Each operation succeeds or fails
-/// independently. Those on the same key take effect in input order.
+/// A batch of operations. Resolves to one value per operation, in input order, or to a [`BatchError`] if any fails.
+/// Each operation succeeds or fails independently. Those on the same key take effect in input order.
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Batch<T> {
     /// The batch's options. They and the operations are moved out when the future is first polled.
@@ -29,9 +31,21 @@ pub struct Batch<T> {
     /// The receiver of the results, and the number of operations.
     replies: Option<(oneshot::Receiver<Replies>, usize)>,
     read: fn(Reply) -> Result<T, Error>,
+    writes: bool,
     /// The key of each operation (or an empty list), and the function that attaches a key to a result.
     origins: Vec<Option<Origin>>,
     with_origin: fn(T, Option<Origin>) -> T,
+}
+
+/// The error of a batch in which at least one operation failed. The `?` operator converts it into its [`Error`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct BatchError<T> {
+    /// The error of the batch as a whole. It has the kind and code of the first failure that is not retryable, or else
+    /// of the first failure. It is `maybe_applied` if any write succeeded or may have.
+    pub error: Error,
+    /// The result of each operation, in input order.
+    pub results: Vec<Result<T, Error>>,
 }
 
 struct Sender(Mutex<Option<oneshot::Sender<Replies>>>);
@@ -44,6 +58,7 @@ impl<T> Batch<T> {
     ) -> Self {
         Self {
             terms: Some(terms),
+            writes: operations.iter().flatten().any(|operation| operation.action.is_write()),
             operations,
             replies: None,
             read,
@@ -88,6 +103,11 @@ impl<T> Batch<T> {
         self
     }
 
+    /// Resolves to the result of each operation, even if some fail. The caller must check every one.
+    pub fn return_errors(mut self) -> impl Future<Output = Vec<Result<T, Error>>> + Unpin {
+        poll_fn(move |context| self.poll_results(context))
+    }
+
     fn with(mut self, change: impl Fn(&mut Consistency)) -> Self {
         let operations = self.operations.iter_mut().flatten();
         operations.for_each(|operation| change(&mut operation.consistency));
@@ -106,9 +126,19 @@ impl Batch<Option<Found>> {
 }
 
 impl<T> Future for Batch<T> {
-    type Output = Vec<Result<T, Error>>;
+    type Output = Result<Vec<T>, BatchError<T>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let results = ready!(self.poll_results(context));
+        Poll::Ready(match Error::of_batch(&results, self.writes) {
+            Some(error) => Err(BatchError { error, results }),
+            None => Ok(results.into_iter().flatten().collect()),
+        })
+    }
+}
+
+impl<T> Batch<T> {
+    fn poll_results(&mut self, context: &mut Context<'_>) -> Poll<Vec<Result<T, Error>>> {
         if let Some(terms) = self.terms.take() {
             let (sender, receiver) = oneshot::channel();
             self.replies = Some((receiver, self.operations.len()));
@@ -126,6 +156,27 @@ impl<T> Future for Batch<T> {
         Poll::Ready(replies.into_iter().map(finish).collect())
     }
 }
+
+impl<T> From<BatchError<T>> for Error {
+    fn from(batch: BatchError<T>) -> Self {
+        batch.error
+    }
+}
+
+/// Omits the results, which may be many and contain values.
+impl<T> fmt::Debug for BatchError<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("BatchError").field("error", &self.error).finish_non_exhaustive()
+    }
+}
+
+impl<T> fmt::Display for BatchError<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(formatter)
+    }
+}
+
+impl<T> std::error::Error for BatchError<T> {}
 
 impl Receiver for Sender {
     fn is_wanted(&self) -> bool {

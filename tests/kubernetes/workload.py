@@ -50,9 +50,7 @@ def main() -> None:
     mode, url, file = sys.argv[1:]
     if mode == "write":
         with connect(url) as db:
-            results = db.put_many({key: key for key in INITIAL_KEYS})
-        errors = [result for result in results if isinstance(result, quorate.QuorateError)]
-        assert not errors, errors[0]
+            db.put_many({key: key for key in INITIAL_KEYS})
         print("started", flush=True)
         with ThreadPoolExecutor(CLIENTS) as pool:
             written = pool.map(lambda client: write(url, client), range(CLIENTS))
@@ -60,7 +58,7 @@ def main() -> None:
     else:
         keys = json.loads(Path(file).read_text())
         with connect(url) as db:
-            values = [found and found.value for found in db.get_many(keys, raise_errors=True)]
+            values = [found and found.value for found in db.get_many(keys)]
         lost = [key for key, value in zip(keys, values, strict=True) if value != key.encode()]
         assert not lost, f"{len(lost)} of {len(keys)} keys are lost, such as {lost[:5]}"
         print(f"verified {len(keys)} keys")

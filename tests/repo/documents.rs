@@ -125,7 +125,7 @@ fn empty(endpoints: &str) {
             keys.entry(scanned.bucket).or_default().push(scanned.key);
         }
         for (bucket, keys) in keys {
-            for result in db.bucket(&bucket).delete_many(keys).level(Level::Quorum).await {
+            for result in db.bucket(&bucket).delete_many(keys).level(Level::Quorum).return_errors().await {
                 result.expect("the key can be deleted");
             }
         }

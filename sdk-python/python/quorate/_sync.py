@@ -214,85 +214,105 @@ class _Keyspace(Generic[T]):
 
     @overload
     def get_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
-        self, keys: Iterable[Data], *, raise_errors: Literal[True], level: Level | None = None, r: int | None = None,
-        n: int | None = None, timeout: Duration | None = None,
+        self, keys: Iterable[Data], *, return_errors: Literal[False] = False, level: Level | None = None,
+        r: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Found[T] | None]: ...
     @overload
     def get_many(
-        self, keys: Iterable[Data], *, raise_errors: bool = False, level: Level | None = None, r: int | None = None,
+        self, keys: Iterable[Data], *, return_errors: bool, level: Level | None = None, r: int | None = None,
         n: int | None = None, timeout: Duration | None = None,
     ) -> list[Found[T] | None | QuorateError]: ...
     def get_many(
         self,
         keys: Iterable[Data],
         *,
-        raise_errors: bool = False,
+        return_errors: bool = False,
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
         timeout: Duration | None = None,
     ) -> list[Any]:
-        """Reads multiple keys. Returns one result per key, in input order: the values, `None`, or the error.
+        """Reads multiple keys. Returns one result per key, in input order: the values or `None`.
 
-        With `raise_errors`, the first error is raised instead.
+        If any read fails, raises a `QuorateError` that has all `results`. With `return_errors`, returns those instead.
 
         >>> stored = db.put("one", "1")
         >>> one, two = db.get_many(["one", "no such key"])
         >>> one.value, two
         (b'1', None)
         """
-        results = self._calls.get_many(keys, level, r, n, timeout)
-        for result in results if raise_errors else ():
-            if isinstance(result, QuorateError):
-                raise result
-        return results
+        return self._calls.get_many(keys, return_errors, level, r, n, timeout)
 
     @overload
+    def put_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
+        self: _Keyspace[bytes], entries: Entries, *, return_errors: Literal[False] = False,
+        ttl: Duration | None = None, level: Level | None = None, w: int | None = None, n: int | None = None,
+        timeout: Duration | None = None,
+    ) -> list[Stored]: ...
+    @overload
+    def put_many(  # pyright: ignore[reportOverlappingOverload]
+        self, entries: EntriesOf[T], *, return_errors: Literal[False] = False, ttl: Duration | None = None,
+        level: Level | None = None, w: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Stored]: ...
+    @overload
     def put_many(
-        self: _Keyspace[bytes], entries: Entries, *, ttl: Duration | None = None, level: Level | None = None,
-        w: int | None = None, n: int | None = None, timeout: Duration | None = None,
+        self: _Keyspace[bytes], entries: Entries, *, return_errors: bool, ttl: Duration | None = None,
+        level: Level | None = None, w: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Stored | QuorateError]: ...
     @overload
     def put_many(
-        self, entries: EntriesOf[T], *, ttl: Duration | None = None, level: Level | None = None, w: int | None = None,
-        n: int | None = None, timeout: Duration | None = None,
+        self, entries: EntriesOf[T], *, return_errors: bool, ttl: Duration | None = None, level: Level | None = None,
+        w: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Stored | QuorateError]: ...
     def put_many(
         self,
         entries: object,
         *,
+        return_errors: bool = False,
         ttl: Duration | None = None,
         level: Level | None = None,
         w: int | None = None,
         n: int | None = None,
         timeout: Duration | None = None,
-    ) -> list[Stored | QuorateError]:
+    ) -> list[Any]:
         """Writes multiple values and returns one result per entry.
 
-        Pass a mapping, or `(key, value)` or `(key, value, context)` tuples.
+        Pass a mapping, or `(key, value)` or `(key, value, context)` tuples. If any write fails, raises a `QuorateError`
+        that has all `results`; the other writes still apply. With `return_errors`, returns those results instead.
 
         >>> results = db.put_many({"a": "1", "b": "2"})
         >>> [result.siblings for result in results]
         [1, 1]
         """
-        return self._calls.put_many(entries, ttl, level, w, n, timeout)
+        return self._calls.put_many(entries, ttl, return_errors, level, w, n, timeout)
 
+    @overload
+    def delete_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
+        self, keys: Iterable[Data], *, return_errors: Literal[False] = False, level: Level | None = None,
+        w: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Stored]: ...
+    @overload
+    def delete_many(
+        self, keys: Iterable[Data], *, return_errors: bool, level: Level | None = None, w: int | None = None,
+        n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Stored | QuorateError]: ...
     def delete_many(
         self,
         keys: Iterable[Data],
         *,
+        return_errors: bool = False,
         level: Level | None = None,
         w: int | None = None,
         n: int | None = None,
         timeout: Duration | None = None,
-    ) -> list[Stored | QuorateError]:
-        """Deletes multiple keys. Returns one result per key, in input order.
+    ) -> list[Any]:
+        """Deletes multiple keys. Returns one result per key, in input order. Fails as `put_many` does.
 
         >>> results = db.delete_many(["a", "b"])
         >>> len(results)
         2
         """
-        return self._calls.delete_many(keys, level, w, n, timeout)
+        return self._calls.delete_many(keys, return_errors, level, w, n, timeout)
 
     @overload
     def update(

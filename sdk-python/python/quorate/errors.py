@@ -7,6 +7,8 @@ applied (`maybe_applied`). A missing key is not an error: `get` returns `None`.
 from __future__ import annotations
 
 import builtins
+from collections.abc import Sequence
+from typing import Any
 
 __all__ = [
     "ClientClosedError",
@@ -52,6 +54,12 @@ class QuorateError(Exception):
     """The number of replicas required, if too few succeeded."""
     got: int | None
     """The number of replicas that succeeded, if too few did."""
+    results: Sequence[Any] = ()
+    """If entries of a batch failed, the result or error of every entry, in input order. Pickling omits it.
+
+    The batch's error has the class and code of the first failure that is not retryable, or else of the first failure.
+    It is `maybe_applied` if any write succeeded or may have.
+    """
 
     def __init__(
         self,
@@ -82,7 +90,8 @@ class QuorateError(Exception):
 
     def __reduce__(self) -> tuple[type[QuorateError], tuple[object, ...], dict[str, object]]:
         parts = (str(self), self.code, self.message, self.retryable, self.maybe_applied)
-        return type(self), (*parts, self.node, self.attempts, self.elapsed_ms, self.need, self.got), vars(self)
+        state = {name: value for name, value in vars(self).items() if name != "results"}
+        return type(self), (*parts, self.node, self.attempts, self.elapsed_ms, self.need, self.got), state
 
 
 class TimeoutError(QuorateError, builtins.TimeoutError):

@@ -175,11 +175,12 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (keys, level, r, n, timeout, /))]
+            #[pyo3(signature = (keys, return_errors, level, r, n, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn get_many<'py>(
                 this: &Bound<'py, Self>,
                 keys: &Bound<'py, PyAny>,
+                return_errors: bool,
                 level: Optional<'_, 'py>,
                 r: Optional<'_, 'py>,
                 n: Optional<'_, 'py>,
@@ -189,15 +190,16 @@ macro_rules! with_calls {
                 let options = argument::options(level, r, None, n, timeout)?;
                 let keys = argument::keys(keys)?;
                 let request = Ask::GetMany { keys: keys.clone() };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Many(keys)))
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Reads(keys, return_errors)))
             }
 
-            #[pyo3(signature = (entries, ttl, level, w, n, timeout, /))]
+            #[pyo3(signature = (entries, ttl, return_errors, level, w, n, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn put_many<'py>(
                 this: &Bound<'py, Self>,
                 entries: &Bound<'py, PyAny>,
                 ttl: Optional<'_, 'py>,
+                return_errors: bool,
                 level: Optional<'_, 'py>,
                 w: Optional<'_, 'py>,
                 n: Optional<'_, 'py>,
@@ -207,14 +209,15 @@ macro_rules! with_calls {
                 let options = argument::options(level, None, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let request = Ask::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Writes(return_errors)))
             }
 
-            #[pyo3(signature = (keys, level, w, n, timeout, /))]
+            #[pyo3(signature = (keys, return_errors, level, w, n, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn delete_many<'py>(
                 this: &Bound<'py, Self>,
                 keys: &Bound<'py, PyAny>,
+                return_errors: bool,
                 level: Optional<'_, 'py>,
                 w: Optional<'_, 'py>,
                 n: Optional<'_, 'py>,
@@ -224,7 +227,7 @@ macro_rules! with_calls {
                 let options = argument::options(level, None, w, n, timeout)?;
                 let keys = argument::delete_entries(keys)?;
                 let request = Ask::DeleteMany { entries: keys };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Writes(return_errors)))
             }
 
             #[pyo3(signature = (prefix, start, end, after, limit, reverse, values, level, r, timeout, /))]

@@ -121,8 +121,12 @@ impl ListingReader {
                 action: action.clone(),
             })
         });
-        let mut answers =
-            self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await.into_iter();
+        let mut answers = self
+            .bucket
+            .batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found))
+            .return_errors()
+            .await
+            .into_iter();
         let mut scanned = Vec::with_capacity(keys.len());
         for mut key in keys {
             let listed = key.result.take().map(|reply| {

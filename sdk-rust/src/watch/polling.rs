@@ -382,7 +382,7 @@ async fn read(bucket: Bucket, probe: Probe) -> Probed {
     let get = |consistency: Consistency| {
         let address = Address::new(probe.bucket.clone(), probe.key.clone());
         let operation = Operation { address, consistency, action: Action::Get { without_values: false } };
-        bucket.batch(iter::once(Ok(operation)), Lookup::from_reply)
+        bucket.batch(iter::once(Ok(operation)), Lookup::from_reply).return_errors()
     };
     let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
     let mut result = get(if probe.is_settling { Consistency::SETTLING } else { quorum }).await.pop();

@@ -48,11 +48,11 @@ fn a_batch_has_at_most_256_operations_and_4_mib() {
     run(async {
         let db = cluster.builder().in_flight(20_000).connect().await.unwrap();
         let keys: Vec<String> = (0..5000).map(|at| format!("key-{at}")).collect();
-        assert!(at_once(&db, db.get_many(&keys)).await.iter().all(Result::is_ok));
+        assert!(at_once(&db, db.get_many(&keys).return_errors()).await.iter().all(Result::is_ok));
         // Large operations share a call too, up to the limit of bytes in flight.
         let value = Bytes::from(vec![7; 600_000]);
         let entries = (0..40).map(|at| (format!("large-{at}"), value.clone()));
-        assert!(at_once(&db, db.put_many(entries)).await.iter().all(Result::is_ok));
+        assert!(at_once(&db, db.put_many(entries).return_errors()).await.iter().all(Result::is_ok));
         let mut calls: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
         for seen in cluster.seen() {
             let call = calls.entry(seen.call).or_default();
@@ -74,8 +74,8 @@ fn values_that_do_not_fit_into_one_reply_are_asked_for_again() {
         let db = cluster.client().await;
         let value = Bytes::from(vec![7; 1 << 20]);
         let keys: Vec<String> = (0..12).map(|at| format!("key-{at}")).collect();
-        assert!(db.put_many(keys.iter().map(|key| (key, value.clone()))).await.iter().all(Result::is_ok));
-        let found = at_once(&db, db.get_many(&keys)).await;
+        db.put_many(keys.iter().map(|key| (key, value.clone()))).await.unwrap();
+        let found = at_once(&db, db.get_many(&keys).return_errors()).await;
         for found in found {
             assert_eq!(found.unwrap().unwrap().into_value().unwrap(), value);
         }
@@ -94,7 +94,7 @@ fn no_more_than_the_limit_are_under_way() {
             Act::ServeAfter(Duration::from_millis(3))
         });
         let keys: Vec<String> = (0..2000).map(|at| format!("key-{at}")).collect();
-        assert!(at_once(&db, db.get_many(&keys)).await.iter().all(Result::is_ok));
+        assert!(at_once(&db, db.get_many(&keys).return_errors()).await.iter().all(Result::is_ok));
         assert!(most.load(Ordering::SeqCst) <= 100);
         assert!(most.load(Ordering::SeqCst) > 10);
     });

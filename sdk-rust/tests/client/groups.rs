@@ -46,7 +46,7 @@ fn a_list_of_listed_values_gets_no_other_values() {
     let cluster = start(|query| Ok(six_items(query)));
     run(async {
         let group = cluster.client().await.group("g");
-        assert!(group.put_many([("b", "v"), ("e", "v")]).await.iter().all(Result::is_ok));
+        group.put_many([("b", "v"), ("e", "v")]).await.unwrap();
         assert_eq!(keys(&group.list().limit(2).listed_values().await.unwrap()), ["b", "e"]);
         let seen = cluster.seen();
         assert!(!seen.iter().any(|seen| matches!(seen.operation.action, Action::Get { without_values: false })));

@@ -115,7 +115,7 @@ fn each_call_times_out_by_itself_and_the_attempt_continues() {
     let errors = run(async {
         [
             hasty.put("late", "value").await.unwrap_err(),
-            hasty.get_many(["key"]).await.remove(0).unwrap_err(),
+            hasty.get_many(["key"]).return_errors().await.remove(0).unwrap_err(),
             hasty.increment("key", 1).await.unwrap_err(),
             hasty.update("key", |_| "value").await.unwrap_err(),
             hasty.scan().next().await.unwrap().unwrap_err(),

@@ -45,8 +45,8 @@ fn the_longest_times_are_valid_everywhere() {
         let builder = cluster.builder().timeout(longest).attempt_timeout(longest).connect_timeout(longest);
         let db = builder.refresh_interval(longest).connect().await.unwrap();
         db.put("k", "v").timeout(longest).await.unwrap();
-        assert!(db.put_many([("a", "1"), ("b", "2")]).timeout(longest).await.iter().all(Result::is_ok));
-        assert!(db.get_many(["a", "b"]).timeout(longest).await.iter().all(Result::is_ok));
+        db.put_many([("a", "1"), ("b", "2")]).timeout(longest).await.unwrap();
+        db.get_many(["a", "b"]).timeout(longest).await.unwrap();
         db.update("k", |_| "w").await.unwrap();
         let bucket = db.bucket("default").timeout(longest);
         assert!(bucket.scan().next().await.unwrap().is_ok());

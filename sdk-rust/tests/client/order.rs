@@ -13,7 +13,8 @@ fn a_call_waits_for_all_entries_of_an_earlier_batch_even_past_the_limit_of_waiti
     run(async {
         let db = cluster.builder().waiting(4_100).connect().await.unwrap();
         let gate = block_io_thread(&db);
-        let mut calls = pin!(join(db.put_many((0..5_000).map(|number| ("k", number.to_string()))), db.get("k")));
+        let mut calls =
+            pin!(join(db.put_many((0..5_000).map(|number| ("k", number.to_string()))).return_errors(), db.get("k")));
         assert!(poll_immediate(calls.as_mut()).await.is_none());
         drop(gate);
         let (stored, found) = calls.await;

@@ -16,7 +16,7 @@ fn retries_end_when_their_budget_is_spent() {
         let db = cluster.builder().in_flight(10).attempts(3).connect().await.unwrap();
         cluster.node(0).script(|_| Act::Fail(Failure::new(ErrorCode::Unavailable, "a scripted failure")));
         let keys: Vec<String> = (0..2000).map(|at| format!("key-{at}")).collect();
-        let results = db.get_many(&keys).await;
+        let results = db.get_many(&keys).return_errors().await;
         assert!(results.iter().all(|result| matches!(result, Err(Error::Unavailable(_)))));
         let sent = cluster.seen().len();
         assert!((2001..2100).contains(&sent), "{sent} were sent for 2000 operations");
@@ -28,7 +28,7 @@ fn an_owner_that_fails_during_a_scan_is_replaced_where_it_stopped() {
     let cluster = Cluster::start(3);
     run(async {
         let db = cluster.client().await;
-        db.put_many((0..500).map(|at| (format!("key-{at}"), "v"))).await;
+        db.put_many((0..500).map(|at| (format!("key-{at}"), "v"))).await.unwrap();
         let mut scan = db.scan().level(Level::One);
         let mut found = BTreeSet::new();
         for at in 0.. {

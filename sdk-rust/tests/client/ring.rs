@@ -78,7 +78,7 @@ fn a_node_that_is_not_who_the_layout_says_is_not_used() {
         wait_for_epoch(&db, 2).await;
         cluster.node(1).kill();
         let keys: Vec<String> = (0..50).map(|at| format!("key-{at}")).collect();
-        assert!(db.get_many(&keys).await.iter().all(Result::is_ok));
+        db.get_many(&keys).await.unwrap();
         let stats = db.stats().await.unwrap();
         assert!(stats.nodes[0].connected && !stats.nodes[1].connected);
     });

@@ -24,7 +24,7 @@ fn keys_in(partition: u32) -> impl Iterator<Item = String> {
 
 async fn client_with(cluster: &Cluster, keys: impl Iterator<Item = String>) -> Client {
     let db = cluster.client().await;
-    assert!(db.put_many(keys.map(|key| (key, "v"))).await.iter().all(Result::is_ok));
+    db.put_many(keys.map(|key| (key, "v"))).await.unwrap();
     db
 }
 

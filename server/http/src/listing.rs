@@ -102,9 +102,9 @@ async fn item_lines(group: Group, mut items: Vec<Scanned>, with_values: bool) ->
     if with_values {
         let unread: Vec<Bytes> =
             items.iter().filter(|item| item.found.is_none()).map(|item| item.key.clone()).collect();
-        let read = group.get_many(unread).await;
+        let read = group.get_many(unread).await?;
         for (item, found) in items.iter_mut().filter(|item| item.found.is_none()).zip(read) {
-            item.found = found?;
+            item.found = found;
             let siblings = item.found.as_ref().map_or(&[][..], |found| found.siblings());
             item.siblings = siblings.len();
             item.value_bytes = siblings.iter().map(|sibling| u64::from(sibling.value_bytes)).sum();

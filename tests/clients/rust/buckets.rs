@@ -112,7 +112,7 @@ fn buckets_are_compared_listed_emptied_and_dropped() {
         assert_eq!(listed, [("carts", lww, Level::All), ("names", ConflictRule::Strong, Level::Quorum)]);
 
         for bucket in [&carts, &db.bucket("names"), &db.bucket("plain").level(Level::All)] {
-            assert!(bucket.put_many((0..100).map(|key| (key.to_string(), "value"))).await.iter().all(Result::is_ok));
+            bucket.put_many((0..100).map(|key| (key.to_string(), "value"))).await.unwrap();
         }
         let refused = db.ensure_bucket("plain").conflict_rule(ConflictRule::Strong).await.unwrap_err();
         assert!(matches!(refused, Error::Conflict(_)) && refused.message().contains("has keys"), "{refused}");
@@ -185,7 +185,7 @@ fn only_creating_and_dropping_need_the_owner_permission() {
 fn emptying_stops_when_the_call_is_dropped_or_times_out() {
     let cluster = Cluster::start(1);
     let db = Client::builder().endpoints(&cluster.endpoints()).name("emptier").timeout(TEST_TIMEOUT).lazy().unwrap();
-    run(db.bucket("slow").put_many((0..400).map(|key| (key.to_string(), "value"))));
+    run(db.bucket("slow").put_many((0..400).map(|key| (key.to_string(), "value"))).return_errors());
     cluster.run(&["bucket", "limit", "slow", "--operations", "1"]).expect(0);
     let (waiter, briefly) = (Waiter::new(), Duration::from_millis(100));
     let options = CallOptions { timeout: Some(briefly), ..CallOptions::default() };

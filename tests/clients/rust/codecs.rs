@@ -65,7 +65,7 @@ fn typed_values_are_stored_and_undecodable_ones_are_named_and_kept() {
             products.update("odd\n", sum).await.unwrap_err(),
             raw.get("odd\n").await.unwrap().unwrap().text().unwrap_err(),
             raw.get("odd\n").lookup().await.unwrap().found().unwrap().json::<u8>().unwrap_err(),
-            raw.get_many(["tea", "odd\n"]).await.remove(1).unwrap().unwrap().text().unwrap_err(),
+            raw.get_many(["tea", "odd\n"]).return_errors().await.remove(1).unwrap().unwrap().text().unwrap_err(),
             raw.scan().values().next().await.unwrap().unwrap().found.unwrap().text().unwrap_err(),
         ];
         for error in errors {

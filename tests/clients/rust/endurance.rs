@@ -56,10 +56,12 @@ fn large_values_come_back_as_they_were() {
             }
         }
         let lengths: Vec<usize> = (0..40).map(|at| 16_385 + at * 26_000).collect();
-        for stored in db.put_many(lengths.iter().map(|length| (format!("m{length}"), noise(*length)))).await {
+        for stored in
+            db.put_many(lengths.iter().map(|length| (format!("m{length}"), noise(*length)))).return_errors().await
+        {
             stored.expect("one of many is stored");
         }
-        let found = db.get_many(lengths.iter().map(|length| format!("m{length}"))).await;
+        let found = db.get_many(lengths.iter().map(|length| format!("m{length}"))).return_errors().await;
         for (length, found) in lengths.iter().zip(found) {
             let found = found.expect("one of many is read").expect("it is there");
             assert!(*found.value().expect("one value") == noise(*length), "{length} bytes of many came back changed");
@@ -198,9 +200,9 @@ fn a_batch_of_a_hundred_thousand_keys_is_answered_in_order() {
     run(async {
         let cluster = Cluster::start(1);
         let db = cluster.patient_client(LONG).await;
-        let stored = db.put_many((0..KEYS).map(|at| (at.to_string(), at.to_string()))).await;
+        let stored = db.put_many((0..KEYS).map(|at| (at.to_string(), at.to_string()))).return_errors().await;
         assert_eq!(stored.iter().filter(|stored| stored.is_ok()).count(), KEYS);
-        let found = db.get_many((0..KEYS).map(|at| at.to_string())).await;
+        let found = db.get_many((0..KEYS).map(|at| at.to_string())).return_errors().await;
         assert_eq!(found.len(), KEYS);
         for (at, found) in found.into_iter().enumerate() {
             let found = found.expect("it is read").expect("it is there");

@@ -30,7 +30,9 @@ fn every_first_call_sees_the_real_layout() {
         assert_eq!(bucket("other").update("key", |_| "next").await.expect("an update").receipt.need, 1);
         assert_eq!(bucket("safe").update("key", |_| "next").await.expect("an update").receipt.need, 2);
         bucket("strong").lock("lock", TEST_TIMEOUT).await.expect("a lock").release().await.expect("a release");
-        assert!(lazy().get_many(["key", "count"]).await.iter().all(|found| matches!(found, Ok(Some(_)))));
+        assert!(
+            lazy().get_many(["key", "count"]).return_errors().await.iter().all(|found| matches!(found, Ok(Some(_))))
+        );
         assert_eq!(lazy().scan().map(|scanned| scanned.expect("a key")).count().await, 2);
         assert!(bucket("strong").max_staleness(TEST_TIMEOUT).get("key").await.expect("a get").is_some());
 

@@ -31,7 +31,7 @@ def check_data(address: str, model: Model) -> None:
     with connect(address) as db:
         for (bucket, group), rows in model.items():
             handle = keyspace(db, bucket, group)
-            for (key, row), found in zip(rows.items(), handle.get_many(list(rows), raise_errors=True), strict=True):
+            for (key, row), found in zip(rows.items(), handle.get_many(list(rows)), strict=True):
                 if row["type"] == "plain":
                     assert sorted(found.values if found else []) == sorted(map(bytes.fromhex, row["value"])), row
                 else:

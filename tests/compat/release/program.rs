@@ -91,8 +91,8 @@ async fn an_application_reads_writes_and_merges() -> Done {
     let entries =
         [PutEntry::new("a", "1"), PutEntry::new("b", "2").ttl(Duration::from_secs(3600)).context(Context::EMPTY)];
     let planets = db.bucket("planets");
-    assert!(planets.put_many(entries).level(Level::All).await.iter().all(Result::is_ok));
-    let seen = planets.get_many(["a", "missing"]).r(1).await;
+    planets.put_many(entries).level(Level::All).await.unwrap();
+    let seen = planets.get_many(["a", "missing"]).r(1).return_errors().await;
     assert!(matches!(&seen[..], [Ok(Some(_)), Ok(None)]));
     let mut scan = planets.scan().values().level(Level::Quorum).r(2).n(3).first_partition(0);
     let mut keys = BTreeSet::new();
@@ -102,7 +102,7 @@ async fn an_application_reads_writes_and_merges() -> Done {
         keys.insert(scanned.key);
     }
     assert_eq!(keys.into_iter().collect::<Vec<_>>(), ["a", "b"]);
-    assert!(planets.delete_many([DeleteEntry::new("a"), DeleteEntry::new("b")]).await.iter().all(Result::is_ok));
+    planets.delete_many([DeleteEntry::new("a"), DeleteEntry::new("b")]).await.unwrap();
     assert_eq!(db.scan_all().deleted().count().await, 3, "greeting and both planets were deleted");
 
     let error = db.put("", "a key may not be empty").await.expect_err("it is refused");

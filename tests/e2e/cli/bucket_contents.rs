@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 /// Writes values of five bytes.
 async fn put(client: &Client, bucket: &str, keys: impl IntoIterator<Item = String>, level: Level) {
     let bucket = client.bucket(bucket).level(level);
-    for stored in bucket.put_many(keys.into_iter().map(|key| (key, "12345"))).await {
+    for stored in bucket.put_many(keys.into_iter().map(|key| (key, "12345"))).return_errors().await {
         stored.expect("it is stored");
     }
 }

@@ -122,10 +122,11 @@ fn many_tombstones_are_removed_together_and_what_lives_stays() {
         for first in (0..TOMBSTONES + 100).step_by(1_000) {
             // On a busy machine some take several attempts; a put and a delete may be repeated.
             let some = || (first..(first + 1_000).min(TOMBSTONES + 100)).map(key);
-            let put = async || sessions.put_many(some().map(|key| (key, "open"))).level(Level::All).await;
+            let put =
+                async || sessions.put_many(some().map(|key| (key, "open"))).level(Level::All).return_errors().await;
             while !put().await.iter().all(Result::is_ok) {}
             let gone = || some().take(TOMBSTONES.saturating_sub(first));
-            while !sessions.delete_many(gone()).level(Level::All).await.iter().all(Result::is_ok) {}
+            while sessions.delete_many(gone()).level(Level::All).await.is_err() {}
         }
     });
     let commits = || total(&cluster.run(&["status", "--output", "json"]).json(), "store_commits");
@@ -155,7 +156,7 @@ fn what_deletes_leave_fills_a_store_and_reaping_makes_room() {
         let mut together = 256;
         for round in 0..10_000 {
             let keys: Vec<String> = (0..together).map(|number| format!("key {round} {number}")).collect();
-            let stored = client.put_many(keys.iter().map(|key| (key.clone(), "v"))).await;
+            let stored = client.put_many(keys.iter().map(|key| (key.clone(), "v"))).return_errors().await;
             let is_full =
                 stored.iter().all(|stored| stored.as_ref().is_err_and(|error| error.code() == "storage_full"));
             match together {
@@ -164,7 +165,7 @@ fn what_deletes_leave_fills_a_store_and_reaping_makes_room() {
                 _ => {}
             }
             let stored = keys.into_iter().zip(stored).filter_map(|(key, stored)| stored.ok().map(|_| key));
-            for error in client.delete_many(stored).await.into_iter().filter_map(Result::err) {
+            for error in client.delete_many(stored).return_errors().await.into_iter().filter_map(Result::err) {
                 // On a busy machine one may end late, and leaves a value more.
                 assert_ne!(error.code(), "storage_full", "deletes are refused in round {round}");
             }

@@ -63,14 +63,14 @@ fn put(cluster: &Cluster, prefix: &str, ttl: Option<Duration>, level: Level) {
     run(async {
         let bucket = ttl.into_iter().fold(cluster.client().await.bucket(BUCKET), quorate::Bucket::ttl);
         let entries = || keys(prefix).into_iter().map(|key| (key, "v".repeat(1_000)));
-        while !bucket.put_many(entries()).level(level).await.iter().all(Result::is_ok) {}
+        while bucket.put_many(entries()).level(level).await.is_err() {}
     });
 }
 
 fn delete(cluster: &Cluster, prefix: &str, level: Level) {
     run(async {
         let bucket = cluster.client().await.bucket(BUCKET);
-        while !bucket.delete_many(keys(prefix)).level(level).await.iter().all(Result::is_ok) {}
+        while bucket.delete_many(keys(prefix)).level(level).await.is_err() {}
     });
 }
 
@@ -93,7 +93,7 @@ fn fill(cluster: &Cluster) -> String {
         loop {
             batch += 1;
             let entries = keys(&batch.to_string()).into_iter().map(|key| (key, "v".repeat(1_000)));
-            let mut errors = bucket.put_many(entries).await.into_iter().filter_map(Result::err);
+            let mut errors = bucket.put_many(entries).return_errors().await.into_iter().filter_map(Result::err);
             if let Some(error) = errors.find(|error| error.code() == "storage_full") {
                 return error.to_string();
             }

@@ -32,9 +32,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 async fn fill(bucket: &Bucket, numbers: Range<usize>) {
-    for stored in bucket.put_many(numbers.map(|number| (key(number), format!("value {number}")))).await {
-        stored.unwrap();
-    }
+    bucket.put_many(numbers.map(|number| (key(number), format!("value {number}")))).await.unwrap();
 }
 
 /// Lists all pages, and returns their sort keys.
@@ -82,7 +80,7 @@ async fn pages_skip_deleted_and_expired_items(db: &Client) {
     };
     assert_eq!((&**bucket, text(sort_key)), ("views", key(0)));
 
-    views.delete_many(keys(10..50)).await.into_iter().for_each(|deleted| drop(deleted.unwrap()));
+    views.delete_many(keys(10..50)).await.unwrap();
     fill(&views.clone().ttl(Duration::from_millis(1)), 90..120).await;
     tokio::time::sleep(Duration::from_millis(5)).await;
     let live = || (0..10).chain(50..90).chain(120..130);
@@ -125,7 +123,7 @@ async fn bad_requests_are_refused(db: &Client) {
     }
     let group = db.bucket(&"b".repeat(63)).group("g");
     let longest = ["a", "b"].map(|letter| letter.repeat(1_022));
-    group.put_many(longest.clone().map(|key| (key, "v"))).await.into_iter().for_each(|stored| drop(stored.unwrap()));
+    group.put_many(longest.clone().map(|key| (key, "v"))).await.unwrap();
     assert_eq!(all(group.list().limit(1)).await, longest);
     assert_eq!(code(group.put("k".repeat(1_023), "v").await.unwrap_err()), "too_large");
     assert_eq!(code(group.list().start("k".repeat(1_025)).await.unwrap_err()), "too_large");
@@ -230,7 +228,10 @@ async fn a_quorum_makes_up_for_an_owner_that_is_behind(cluster: &mut Cluster, db
     fill(&group, 0..10).await;
     // The third owner misses these writes.
     let (puts, deletes) = (keys(10..20).into_iter().map(|key| (key, "v")), keys(0..6));
-    for written in [group.put_many(puts).n(2).await, group.delete_many(deletes).n(2).await].concat() {
+    for written in
+        [group.put_many(puts).n(2).return_errors().await, group.delete_many(deletes).n(2).return_errors().await]
+            .concat()
+    {
         written.unwrap();
     }
     let [first, second, _] = owners(cluster, &group).await[..] else { panic!("there are three owners") };
@@ -279,7 +280,7 @@ fn anti_entropy_repairs_a_group_with_more_items_than_a_tree_lists_at_once() {
         let db = cluster.client().await;
         let group = db.group("large").level(Level::All);
         fill(&group, 0..3_000).await;
-        let missed = group.put_many(keys(3_000..4_500).into_iter().map(|key| (key, "v"))).n(2).await;
+        let missed = group.put_many(keys(3_000..4_500).into_iter().map(|key| (key, "v"))).n(2).return_errors().await;
         missed.into_iter().for_each(|stored| drop(stored.unwrap()));
         cluster.run(&["repair", "run", "--wait"]).expect(0);
         let third: NodeIndex = group.explain("any").await.unwrap().owners[2].node;
@@ -301,7 +302,7 @@ fn lists_are_complete_while_the_ring_changes_and_a_scan_resumes_afterwards() {
         fill(&db.bucket("default").level(Level::All), 0..500).await;
         for group in &groups {
             // One owner lacks them.
-            let stored = group.put_many(keys(0..40).into_iter().map(|key| (key, "v"))).n(2).await;
+            let stored = group.put_many(keys(0..40).into_iter().map(|key| (key, "v"))).n(2).return_errors().await;
             stored.into_iter().for_each(|stored| drop(stored.unwrap()));
         }
     });

@@ -28,9 +28,7 @@ fn key(at: usize) -> String {
 
 async fn fill(db: &Client) {
     let entries = (0..KEYS).map(|at| (key(at), format!("the value of number {at:04}")));
-    for stored in db.put_many(entries).level(Level::All).await {
-        stored.unwrap();
-    }
+    db.put_many(entries).level(Level::All).await.unwrap();
 }
 
 async fn keys(db: &Client, level: Level) -> Result<BTreeSet<String>, Error> {
@@ -157,7 +155,7 @@ fn a_node_sends_only_keys_with_the_prefix_and_bounds_its_walk() {
         let db = client(&cluster).await;
         // More records in one partition than a page walks.
         let group = db.group("g");
-        group.put_many((0..1_100).map(|at| (key(at), "v"))).await.into_iter().for_each(|stored| drop(stored.unwrap()));
+        group.put_many((0..1_100).map(|at| (key(at), "v"))).await.unwrap();
         let (raw, partition) = (cluster.client(0).await, group.explain("any").await.unwrap().partition);
         let ask = async |scan: &Scan| {
             let mut request = raw.kv.scan_request();
@@ -189,7 +187,7 @@ fn an_owner_with_a_damaged_item_does_not_count_for_a_list() {
         let mut cluster = Cluster::start(3);
         let group = client(&cluster).await.group("g");
         let entries = (0..50).map(|at| (key(at), format!("the value of number {at:04}")));
-        group.put_many(entries).level(Level::All).await.into_iter().for_each(|stored| drop(stored.unwrap()));
+        group.put_many(entries).level(Level::All).await.unwrap();
         let first = usize::from(group.explain("any").await.unwrap().owners[0].node.0);
         (0..3).for_each(|node| cluster.end_node(node));
         damage(&cluster, first, [7].into_iter());

@@ -37,7 +37,7 @@ async fn keys_of(bucket: &Bucket, node: &str) -> Vec<String> {
 
 /// Counts the keys that have this value when they are read from a single owner.
 async fn count(bucket: &Bucket, keys: &[String], value: &str) -> usize {
-    let found = bucket.get_many(keys.to_vec()).level(Level::One).n(1).await;
+    let found = bucket.get_many(keys.to_vec()).level(Level::One).n(1).return_errors().await;
     let has_value = |found: &&Result<Option<quorate::Found>, quorate::Error>| {
         let found = found.as_ref().expect("the owners answer").as_ref().expect("the key was written");
         found.value().expect("nobody else writes") == value
@@ -60,7 +60,7 @@ fn an_owner_that_was_away_does_not_take_anything_back() {
             let session = Session::new();
             let write = |value: String, level| {
                 let entries: Vec<_> = keys.iter().map(|key| (key.clone(), value.clone())).collect();
-                writer.bucket("b").session(&session).put_many(entries).level(level)
+                writer.bucket("b").session(&session).put_many(entries).level(level).return_errors()
             };
             let stored = write(format!("before {round}"), Level::All).await;
             assert!(stored.iter().all(Result::is_ok));

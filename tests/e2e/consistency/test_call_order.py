@@ -275,7 +275,7 @@ def test_the_last_entry_of_a_batch_wins_while_a_node_fails(rule, fault, repair):
                 getattr(cluster, fault)(node)
                 assert are_stored(await writing)
                 getattr(cluster, repair)(node)
-                found = await db.bucket(rule).get_many(dict(entries), raise_errors=True)
+                found = await db.bucket(rule).get_many(dict(entries))
                 assert [list(each.values) for each in found] == [[b"99"]] * 20
 
     with LocalCluster(3, buckets=BUCKETS, settings={"busy_poll": False}) as cluster:

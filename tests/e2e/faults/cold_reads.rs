@@ -44,9 +44,7 @@ fn step(number: usize) -> Range<usize> {
 async fn fill(bucket: &Bucket, keys: usize) {
     for first in (0..keys).step_by(100) {
         let entries = (first..first + 100).map(|number| (key(number), "x".repeat(VALUE_BYTES)));
-        for stored in bucket.put_many(entries).await {
-            stored.unwrap();
-        }
+        bucket.put_many(entries).await.unwrap();
     }
 }
 
@@ -114,7 +112,9 @@ fn workers_do_not_wait_for_cold_gets_deletes_lists_or_scans() {
         let db = cluster.patient_client(TEST_TIMEOUT).await;
         let plain = db.bucket("plain");
         assert_few_faults(&cluster, "a batch that finds the store cold", async {
-            assert!(plain.get_many(step(0).map(key)).await.iter().all(|found| matches!(found, Ok(Some(_)))));
+            assert!(
+                plain.get_many(step(0).map(key)).return_errors().await.iter().all(|found| matches!(found, Ok(Some(_))))
+            );
         })
         .await;
         assert_few_faults(&cluster, "single gets", async {
@@ -124,7 +124,7 @@ fn workers_do_not_wait_for_cold_gets_deletes_lists_or_scans() {
         })
         .await;
         assert_few_faults(&cluster, "deletes", async {
-            assert!(plain.delete_many(step(2).map(key)).await.iter().all(Result::is_ok));
+            plain.delete_many(step(2).map(key)).await.unwrap();
         })
         .await;
         // A worker reads the first chunk of a range, which shows that ranges are cold.

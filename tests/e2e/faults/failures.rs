@@ -28,7 +28,7 @@ fn value(at: usize, round: usize) -> Vec<u8> {
 }
 
 async fn put_all(db: &Client, keys: impl Iterator<Item = usize>, round: usize) {
-    for result in db.put_many(keys.map(|at| (key(at), value(at, round)))).level(Level::Quorum).await {
+    for result in db.put_many(keys.map(|at| (key(at), value(at, round)))).level(Level::Quorum).return_errors().await {
         let stored = result.expect("a put at quorum is acknowledged while two of three nodes live");
         assert!(stored.receipt.durable >= 2, "acknowledged with {} durable copies", stored.receipt.durable);
     }
@@ -36,7 +36,7 @@ async fn put_all(db: &Client, keys: impl Iterator<Item = usize>, round: usize) {
 
 async fn assert_all(db: &Client, expected: impl Iterator<Item = (usize, usize)>, level: Level) {
     let expected: Vec<(usize, usize)> = expected.collect();
-    let results = db.get_many(expected.iter().map(|(at, _)| key(*at))).level(level).await;
+    let results = db.get_many(expected.iter().map(|(at, _)| key(*at))).level(level).return_errors().await;
     assert_eq!(results.len(), expected.len());
     for ((at, round), result) in expected.into_iter().zip(results) {
         let found = result.expect("a get succeeds").unwrap_or_else(|| panic!("{} is lost", key(at)));
@@ -46,7 +46,7 @@ async fn assert_all(db: &Client, expected: impl Iterator<Item = (usize, usize)>,
 
 /// Counts the keys for which a read at level `all` finds a stale replica.
 async fn count_divergent(db: &Client, keys: usize) -> usize {
-    let results = db.get_many((0..keys).map(key)).level(Level::All).await;
+    let results = db.get_many((0..keys).map(key)).level(Level::All).return_errors().await;
     results
         .into_iter()
         .filter(|result| {
@@ -205,7 +205,7 @@ fn a_told_stop_drains_and_a_restart_has_everything() {
     run(async {
         let mut cluster = Cluster::start(1);
         let db = cluster.client().await;
-        for result in db.put_many((0..500).map(|at| (key(at), value(at, 1)))).await {
+        for result in db.put_many((0..500).map(|at| (key(at), value(at, 1)))).return_errors().await {
             result.expect("a put is acknowledged");
         }
         let status = cluster.stop(0);

@@ -76,7 +76,9 @@ fn a_node_on_a_full_disk_restarts_serves_reads_and_logs_the_outage_once_it_can()
             assert!(cluster.stop(0).success());
         }
         cluster.restart(0);
-        let found = run(async { cluster.client().await.get_many((0..stored).map(|key| key.to_string())).await });
+        let found = run(async {
+            cluster.client().await.get_many((0..stored).map(|key| key.to_string())).return_errors().await
+        });
         assert!(found.into_iter().all(|found| found.unwrap().is_some()));
     }
     assert!((stored..1_000).any(|key| !put(&cluster, key, 50_000)));

@@ -25,11 +25,11 @@ fn no_get_waits_out_its_attempt_at_a_frozen_node() {
     let cluster = Cluster::start(3);
     run(async {
         let db = builder(&cluster.endpoints()).attempt_timeout(Duration::from_secs(20)).connect().await.unwrap();
-        assert!(db.put_many(keys(1_000).map(|key| (key, "v"))).level(Level::All).await.iter().all(Result::is_ok));
+        db.put_many(keys(1_000).map(|key| (key, "v"))).level(Level::All).await.unwrap();
         let retries = db.stats().await.unwrap().retries;
         cluster.pause(2);
         for _ in 0..5 {
-            assert!(db.get_many(keys(500)).await.into_iter().all(|found| found.unwrap().is_some()));
+            assert!(db.get_many(keys(500)).return_errors().await.into_iter().all(|found| found.unwrap().is_some()));
         }
         assert_eq!(db.stats().await.unwrap().retries, retries);
     });
@@ -42,7 +42,7 @@ fn writes_that_avoid_a_short_stall_leave_no_siblings_for_other_clients() {
     run(async {
         let (one, other) = (cluster.client().await, cluster.client().await);
         for db in [&one, &other] {
-            assert!(db.put_many(keys(60).map(|key| (key, "0"))).level(Level::All).await.iter().all(Result::is_ok));
+            db.put_many(keys(60).map(|key| (key, "0"))).level(Level::All).await.unwrap();
         }
         for node in 0..3 {
             cluster.pause(node);
@@ -55,7 +55,7 @@ fn writes_that_avoid_a_short_stall_leave_no_siblings_for_other_clients() {
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 cluster.resume(node);
             });
-            for found in one.get_many(keys(60)).level(Level::All).await {
+            for found in one.get_many(keys(60)).level(Level::All).return_errors().await {
                 assert_eq!(found.unwrap().unwrap().value().unwrap().as_ref(), b"2");
             }
         }
@@ -118,19 +118,17 @@ fn operations_on_large_values_succeed_in_batches() {
         for name in ["plain", "strong"] {
             let bucket = db.bucket(name).ttl(ttl);
             let fill = async || {
-                bucket
-                    .put_many(keys(KEYS).map(|key| (key, vec![7; 600_000])))
-                    .await
-                    .into_iter()
-                    .for_each(|it| drop(it.unwrap()));
+                bucket.put_many(keys(KEYS).map(|key| (key, vec![7; 600_000]))).await.unwrap();
             };
             fill().await;
             let touched = join_all(keys(KEYS).map(|key| bucket.touch(key, 2 * ttl).into_future())).await;
             assert!(touched.into_iter().all(Result::unwrap));
-            bucket.delete_many(keys(KEYS)).await.into_iter().for_each(|deleted| drop(deleted.unwrap()));
+            bucket.delete_many(keys(KEYS)).await.unwrap();
             fill().await;
             cluster.run(&["bucket", "empty", name, "--yes"]).expect(0);
-            assert!(bucket.get_many(keys(KEYS)).await.into_iter().all(|found| found.unwrap().is_none()));
+            assert!(
+                bucket.get_many(keys(KEYS)).return_errors().await.into_iter().all(|found| found.unwrap().is_none())
+            );
         }
     });
 }
@@ -145,7 +143,8 @@ fn only_background_writes_are_throttled() {
         let load = async |background| {
             let busy = builder(&cluster.endpoints()).background(background).connect().await.unwrap();
             for _ in 0..5 {
-                let (one, many) = tokio::join!(quiet.put("k", "v"), busy.put_many(keys(2_000).map(|key| (key, "v"))));
+                let (one, many) =
+                    tokio::join!(quiet.put("k", "v"), busy.put_many(keys(2_000).map(|key| (key, "v"))).return_errors());
                 assert!(one.is_ok() && many.iter().all(Result::is_ok));
             }
             paced()

@@ -75,13 +75,13 @@ fn gets_are_answered_while_the_same_clients_puts_wait_for_a_flush() {
     run(async {
         let db = cluster.client_without_retries().await;
         let keys: Vec<String> = (0..200).map(|at| format!("read-{at}")).collect();
-        assert!(db.put_many(keys.iter().map(|key| (key, "old"))).await.iter().all(Result::is_ok));
+        db.put_many(keys.iter().map(|key| (key, "old"))).await.unwrap();
         fs::write(&hold, "").expect("a file can be written");
         // More than the client keeps in flight.
-        let mut puts = pin!(db.put_many((0..2_000).map(|at| (format!("written-{at}"), "new"))));
+        let mut puts = pin!(db.put_many((0..2_000).map(|at| (format!("written-{at}"), "new"))).return_errors());
         let mut ordered_get = pin!(db.get("written-0"));
         assert!(poll_immediate(&mut puts).await.is_none() && poll_immediate(&mut ordered_get).await.is_none());
-        assert!(db.get_many(&keys).await.iter().all(|found| matches!(found, Ok(Some(_)))));
+        assert!(db.get_many(&keys).return_errors().await.iter().all(|found| matches!(found, Ok(Some(_)))));
         assert!(poll_immediate(&mut puts).await.is_none() && poll_immediate(&mut ordered_get).await.is_none());
         fs::remove_file(&hold).expect("the file can be removed");
         assert!(puts.await.iter().all(Result::is_ok));

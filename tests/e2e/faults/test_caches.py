@@ -41,7 +41,7 @@ def put_all(bucket: Bucket[bytes], keys: Iterable[str], ttl: float | None = 86_4
 
 def read_through(cache: Bucket[bytes], keys: list[str]) -> int:
     """Stores the keys that are missing, with a short TTL, and returns their number."""
-    missing = [key for key, found in zip(keys, cache.get_many(keys, raise_errors=True), strict=True) if not found]
+    missing = [key for key, found in zip(keys, cache.get_many(keys), strict=True) if not found]
     put_all(cache, missing, ttl=600)
     return len(missing)
 
@@ -157,7 +157,8 @@ def test_deletes_cannot_fill_the_store_through_a_cache_that_is_below_its_quota(w
     cache = ensure(ring, 1 << 40)
     ring.nodes[2].kill()
     for turn in range(500):
-        results = cache.put_many(keys := {f"{turn}{number:500}": VALUE for number in range(20)})
+        keys = {f"{turn}{number:500}": VALUE for number in range(20)}
+        results = cache.put_many(keys, return_errors=True)
         if any(isinstance(result, QuorateError) for result in results):
             break
         cache.delete_many(keys)

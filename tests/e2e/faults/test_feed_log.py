@@ -178,7 +178,8 @@ def test_a_busy_log_is_bounded_and_spares_a_quiet_one(world: Regions) -> None:
 def test_the_log_yields_to_values_and_a_full_store_still_logs_deletes(world: Regions) -> None:
     def fill(ring: Region) -> int:
         bucket = ring.db.bucket("orders")
-        results = (bucket.put_many({f"value{number}": bytes(3_500)})[0] for number in range(CAPACITY // 3_500))
+        batches = ({f"value{number}": bytes(3_500)} for number in range(CAPACITY // 3_500))
+        results = (bucket.put_many(batch, return_errors=True)[0] for batch in batches)
         count, error = next(each for each in enumerate(results) if isinstance(each[1], QuorateError))
         assert error.code == "storage_full"
         return count

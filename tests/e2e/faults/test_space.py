@@ -92,7 +92,7 @@ def test_ten_quotas_pass_through_a_cache(world: Regions, quota: int, size: int, 
     # Every quorum now includes the node that was down, which still has the old values.
     ring.nodes[0].kill()
     ring.revive()
-    assert all(ring.db.get_many(keys, raise_errors=True))
+    assert all(ring.db.get_many(keys))
     for cache in caches:
         assert cache.get_many(keys) == [None] * len(keys)
 

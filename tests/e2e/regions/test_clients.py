@@ -131,7 +131,7 @@ def test_a_session_reads_its_writes_while_its_region_is_removed(world: Regions) 
     bucket.put("count", "0")
 
     def count() -> None:
-        [found] = bucket.get_many(["count"])
+        [found] = bucket.get_many(["count"], return_errors=True)
         if isinstance(found, quorate.QuorateError):
             # The client may arrive before its last write does.
             assert (found.code, served_by[-1]) == ("session_behind", "us")

@@ -38,7 +38,7 @@ def test_no_write_is_acknowledged_while_a_region_is_down(world: Regions) -> None
     for write in writes:
         with pytest.raises(quorate.QuorateError):
             write(0.5)
-    assert isinstance(handle.put_many({"k": "v"}, w=1, timeout=0.5)[0], quorate.QuorateError)
+    assert isinstance(handle.put_many({"k": "v"}, w=1, timeout=0.5, return_errors=True)[0], quorate.QuorateError)
     assert "stored" not in eu.run("kv put k v --level each_quorum -w 1 --timeout 1s", code=None)
     for query in ("level=each_quorum&w=1", "w=1&level=each_quorum"):
         http = HTTPConnection(eu.nodes[0].http_address)

@@ -110,7 +110,7 @@ def fill(
 
 def missing(region: Region, values: dict[str, bytes], bucket: str = "default") -> int:
     """How many of the keys lack exactly their value."""
-    results = region.db.bucket(bucket).get_many(list(values), raise_errors=True)
+    results = region.db.bucket(bucket).get_many(list(values))
     return sum(not found or found.values != (value,) for found, value in zip(results, values.values(), strict=True))
 
 

@@ -144,10 +144,10 @@ fn survey(endpoints: String) -> Busy {
         let mut rounds = 0;
         while !is_over.load(Ordering::Relaxed) || rounds == 0 {
             let entries = keys.iter().map(|key| (key.clone(), rounds.to_string()));
-            for stored in bucket.put_many(entries).await {
+            for stored in bucket.put_many(entries).return_errors().await {
                 stored.unwrap_or_else(|error| panic!("put_many: {error}"));
             }
-            for found in bucket.get_many(&keys).await {
+            for found in bucket.get_many(&keys).return_errors().await {
                 let found = found.unwrap_or_else(|error| panic!("get_many: {error}")).expect("a key is missing");
                 // A put without a context replaces what its coordinator has; versions that it has not received become
                 // siblings.

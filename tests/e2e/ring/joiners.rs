@@ -11,7 +11,7 @@ const KEYS: usize = 40;
 fn filled(nodes: usize) -> Cluster {
     let cluster = Cluster::start(nodes);
     let entries = (0..KEYS).map(|key| (key.to_string(), "kept"));
-    let stored = run(async { cluster.client().await.put_many(entries).level(Level::All).await });
+    let stored = run(async { cluster.client().await.put_many(entries).level(Level::All).return_errors().await });
     assert!(stored.iter().all(Result::is_ok));
     cluster
 }
@@ -65,7 +65,7 @@ fn assert_cleared(cluster: &Cluster, joiner: &str) {
     });
     run(async {
         let db = cluster.client().await;
-        let found = db.get_many((0..KEYS).map(|key| key.to_string())).level(Level::All).await;
+        let found = db.get_many((0..KEYS).map(|key| key.to_string())).level(Level::All).return_errors().await;
         assert!(found.into_iter().all(|found| found.unwrap().is_some()));
         db.delete("0").level(Level::All).await.unwrap();
     });

@@ -23,7 +23,7 @@ async fn client(cluster: &Cluster) -> Client {
 
 /// Counts the keys that have siblings (concurrent values).
 async fn conflicts(db: &Client, keys: impl Iterator<Item = String>) -> usize {
-    let found = db.get_many(keys).level(Level::Quorum).await;
+    let found = db.get_many(keys).level(Level::Quorum).return_errors().await;
     found.into_iter().filter(|found| found.as_ref().expect("a read").as_ref().expect("a value").is_conflict()).count()
 }
 
@@ -35,13 +35,13 @@ fn a_node_that_was_away_replaces_what_was_written_meanwhile() {
         let db = client(&cluster).await;
         cluster.kill(0);
         let entries = |round: usize| (0..KEYS).map(move |at| (format!("key-{at}"), format!("{round}")));
-        for stored in db.put_many(entries(1)).level(Level::Quorum).await {
+        for stored in db.put_many(entries(1)).level(Level::Quorum).return_errors().await {
             stored.expect("two of three are a majority");
         }
         cluster.restart(0);
         // A new client connects to the restarted node at once, which then coordinates a third of the keys.
         let other = client(&cluster).await;
-        for stored in other.put_many(entries(2)).level(Level::Quorum).await {
+        for stored in other.put_many(entries(2)).level(Level::Quorum).return_errors().await {
             assert_eq!(stored.expect("a put").siblings, 1, "it stands beside what it should have replaced");
         }
         assert_eq!(conflicts(&other, (0..KEYS).map(|at| format!("key-{at}"))).await, 0);
@@ -85,7 +85,7 @@ fn more_owners_under_load_leave_no_siblings() {
         let db = client(&cluster).await;
         let rounds = written.load(Ordering::Relaxed);
         let keys = (0..8).flat_map(|writer| (0..keys).map(move |at| format!("{writer}-{at}")));
-        let found = db.get_many(keys).level(Level::Quorum).await;
+        let found = db.get_many(keys).level(Level::Quorum).return_errors().await;
         let found: Vec<_> = found.into_iter().filter_map(|found| found.expect("a read")).collect();
         assert_eq!(found.len(), stored, "keys are lost");
         let conflicts = found.iter().filter(|found| found.is_conflict()).count();

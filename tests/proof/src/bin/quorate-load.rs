@@ -53,12 +53,12 @@ async fn invoke(client: &Client, method: &str, arguments: &Value, options: &Valu
         }
         "update" => stored(bucket.update(key(), |values| values.concat()).await),
         "delete" => stored(bucket.delete(key()).await),
-        "get_many" => bucket.get_many(batch().map(text)).await.into_iter().map(found).collect(),
+        "get_many" => bucket.get_many(batch().map(text)).return_errors().await.into_iter().map(found).collect(),
         "put_many" => {
             let entries = batch().map(|entry| (text(&entry[0]), text(&entry[1])));
-            bucket.put_many(entries).await.into_iter().map(stored).collect()
+            bucket.put_many(entries).return_errors().await.into_iter().map(stored).collect()
         }
-        "delete_many" => bucket.delete_many(batch().map(text)).await.into_iter().map(stored).collect(),
+        "delete_many" => bucket.delete_many(batch().map(text)).return_errors().await.into_iter().map(stored).collect(),
         "scan" => Ok(bucket.scan().try_collect::<Vec<_>>().await?.len().into()),
         "stats" => Ok(json!({ "retries": client.stats().await?.retries })),
         "gc" => Ok(Value::Null),

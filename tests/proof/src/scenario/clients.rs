@@ -171,7 +171,7 @@ async fn count(client: &Client) -> [u64; 4] {
 async fn wipe(client: &Client) {
     use futures_util::StreamExt;
     let keys: Vec<Bytes> = client.scan().map(|key| key.expect("the scan goes through").key).collect().await;
-    for deleted in client.delete_many(&keys).await {
+    for deleted in client.delete_many(&keys).return_errors().await {
         deleted.expect("a delete is acknowledged");
     }
 }

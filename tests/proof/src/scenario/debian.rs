@@ -188,14 +188,18 @@ pub(super) async fn load(client: &Client, index: &Index) {
 
 async fn put_all(client: &Client, entries: &[(&String, &Bytes)]) -> Result<(), Error> {
     let entries = entries.iter().map(|(key, value)| (key.as_bytes().to_vec(), (*value).clone()));
-    client.put_many(entries).level(Level::All).await.into_iter().try_for_each(|stored| stored.map(drop))
+    client.put_many(entries).level(Level::All).return_errors().await.into_iter().try_for_each(|stored| stored.map(drop))
 }
 
 pub(super) async fn read_all(client: &Client, index: &Index) -> Read {
     let entries: Vec<(&String, &Bytes)> = index.iter().collect();
     let mut read = Read::default();
     for batch in entries.chunks(BATCH) {
-        let found = client.get_many(batch.iter().map(|(key, _)| key.as_bytes().to_vec())).level(Level::Quorum).await;
+        let found = client
+            .get_many(batch.iter().map(|(key, _)| key.as_bytes().to_vec()))
+            .level(Level::Quorum)
+            .return_errors()
+            .await;
         for ((key, value), found) in batch.iter().zip(found) {
             match found {
                 Ok(Some(found)) if found.value().is_ok_and(|got| got == *value) => read.right += 1,

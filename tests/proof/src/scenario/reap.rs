@@ -64,14 +64,14 @@ pub fn reap(settings: &Settings, tombstones: u64) -> Finding {
 async fn write(bucket: &Bucket, numbers: std::ops::Range<u64>, kind: &str) {
     for first in numbers.clone().step_by(TOGETHER as usize) {
         let some = || (first..(first + TOGETHER).min(numbers.end)).map(|number| (format!("{kind} {number}"), "open"));
-        while !bucket.put_many(some()).level(Level::All).await.iter().all(Result::is_ok) {}
+        while bucket.put_many(some()).level(Level::All).await.is_err() {}
     }
 }
 
 async fn delete(bucket: &Bucket, count: u64) {
     for first in (0..count).step_by(TOGETHER as usize) {
         let some = || (first..(first + TOGETHER).min(count)).map(|number| format!("gone {number}"));
-        while !bucket.delete_many(some()).level(Level::All).await.iter().all(Result::is_ok) {}
+        while bucket.delete_many(some()).level(Level::All).await.is_err() {}
     }
 }
 

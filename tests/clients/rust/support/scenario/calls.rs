@@ -260,33 +260,26 @@ impl Scenario<'_> {
     }
 
     async fn many(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["keys", "entries", "ttl_ms"])?;
+        self.check_call(step, &["keys", "entries", "ttl_ms", "return_errors"])?;
         let layout = client.ring();
         let list = |name: &str| step[name].as_array().ok_or(format!("{name} are a list"));
         let keys = || list("keys")?.iter().map(bytes).collect::<Result<Vec<_>, _>>();
-        let items: Vec<Result<Value, Error>> = match name {
+        let stored = |it: &quorate::Stored| results::stored(it, &layout);
+        Ok(Ok(match name {
             "get_many" => {
-                let found = with_options!(bucket.get_many(keys()?), step, r).await.into_iter();
-                let shown = |it: Option<quorate::Found>| {
-                    it.map_or_else(|| json!({ "is": "absent" }), |it| results::found(&it, &layout))
+                let shown = |it: &Option<quorate::Found>| {
+                    it.as_ref().map_or_else(|| json!({ "is": "absent" }), |it| results::found(it, &layout))
                 };
-                found.map(|result| result.map(shown)).collect()
+                results::batch(with_options!(bucket.get_many(keys()?), step, r), step, shown).await
             }
             "put_many" => {
                 let entry = |entry: &Value| Ok::<_, String>((bytes(&entry[0])?, bytes(&entry[1])?));
                 let entries: Vec<_> = list("entries")?.iter().map(entry).collect::<Result<_, _>>()?;
                 let bucket = milliseconds(step, "ttl_ms").into_iter().fold(bucket.clone(), Bucket::ttl);
-                let stored = with_options!(bucket.put_many(entries), step, w).await.into_iter();
-                stored.map(|result| result.map(|it| results::stored(&it, &layout))).collect()
+                results::batch(with_options!(bucket.put_many(entries), step, w), step, stored).await
             }
-            _ => {
-                let stored = with_options!(bucket.delete_many(keys()?), step, w).await.into_iter();
-                stored.map(|result| result.map(|it| results::stored(&it, &layout))).collect()
-            }
-        };
-        let items: Vec<Value> =
-            items.into_iter().map(|item| item.unwrap_or_else(|error| results::error(&error))).collect();
-        Ok(Ok(json!({ "is": "many", "items": items })))
+            _ => results::batch(with_options!(bucket.delete_many(keys()?), step, w), step, stored).await,
+        }))
     }
 
     async fn scan(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {

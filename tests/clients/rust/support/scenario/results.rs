@@ -44,6 +44,24 @@ pub(crate) fn error(error: &Error) -> Value {
     })
 }
 
+/// Runs the batch of a step, and converts its results or its error to JSON.
+pub(crate) async fn batch<T>(batch: quorate::Batch<T>, step: &Value, shown: impl Fn(&T) -> Value) -> Value {
+    let items = |results: &[Result<T, Error>]| -> Value {
+        results.iter().map(|result| result.as_ref().map_or_else(error, &shown)).collect()
+    };
+    if step["return_errors"] == true {
+        return json!({ "is": "many", "items": items(&batch.return_errors().await) });
+    }
+    match batch.await {
+        Ok(values) => json!({ "is": "many", "items": values.iter().map(&shown).collect::<Value>() }),
+        Err(failed) => {
+            let mut whole = error(&failed.error);
+            whole["results"] = items(&failed.results);
+            whole
+        }
+    }
+}
+
 /// Converts the live values of a read to JSON, with siblings sorted by their bytes.
 pub(crate) fn found(found: &Found, layout: &Layout) -> Value {
     let mut siblings: Vec<&Sibling> = found.siblings().iter().collect();
