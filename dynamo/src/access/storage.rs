@@ -17,12 +17,12 @@ pub const ALL_BUCKETS: &str = "*";
 /// The storage options of a bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Storage {
-    /// Whether nodes evict entries to keep the bucket within its quota. Requires a quota.
+    /// Whether nodes evict entries to keep the bucket within its quota. Requires a quota, and no protection.
     pub evicts: bool,
     pub compresses: bool,
     /// The retention of the bucket's own change feed; 0 if it has none.
     pub feed_ms: u64,
-    /// Whether the bucket is protected from being emptied or dropped.
+    /// Whether the bucket is protected from being emptied, dropped or evicted from.
     pub is_protected: bool,
 }
 
@@ -58,11 +58,14 @@ impl StorageChange {
 
 impl AccessTable {
     pub fn bucket_storage(&self, bucket: &str) -> Storage {
+        // A merge, or release 0.4.0, can leave both options on.
+        let is_protected = value_of(&self.options.protected, bucket).is_some();
+        let may_evict = !is_protected && self.bucket_limits(bucket).stored_bytes > 0;
         Storage {
-            evicts: value_of(&self.options.evicting, bucket).is_some() && self.bucket_limits(bucket).stored_bytes > 0,
+            evicts: value_of(&self.options.evicting, bucket).is_some() && may_evict,
             compresses: value_of(&self.options.compressed, bucket).is_some(),
             feed_ms: value_of(&self.options.feeds, bucket).unwrap_or(0),
-            is_protected: value_of(&self.options.protected, bucket).is_some(),
+            is_protected,
         }
     }
 
@@ -120,8 +123,8 @@ impl AccessTable {
         }
         if change.evicts.is_some() {
             self.options.evicting.insert(bucket.into(), Entry { timestamp, value: evicts.then_some(()) });
-        } else if !evicts && change.max_bytes.is_some() {
-            // A merge may have left the option without a quota, and the new quota must not activate it.
+        } else if !evicts && (change.max_bytes.is_some() || change.is_protected.is_some()) {
+            // The option may be on but without effect. Neither a new quota nor the end of protection may activate it.
             clear(&mut self.options.evicting, bucket, timestamp);
         }
         if let Some(compresses) = change.compresses {
@@ -180,7 +183,7 @@ mod tests {
         evicts: Some(true),
         compresses: Some(true),
         feed_ms: Some(7),
-        is_protected: Some(true),
+        is_protected: Some(false),
     };
 
     fn set(mut table: AccessTable, change: StorageChange, wall_ms: u64) -> AccessTable {
@@ -207,7 +210,7 @@ mod tests {
         assert!(
             restored
                 .bucket_storages()
-                .eq([("pages", Storage { evicts: true, compresses: true, feed_ms: 7, is_protected: true })])
+                .eq([("pages", Storage { evicts: true, compresses: true, feed_ms: 7, is_protected: false })])
         );
         assert!(restored.has_storage("pages", CACHE) && restored.is_open());
     }
@@ -236,6 +239,19 @@ mod tests {
             table = limit(table, stored_bytes, 2);
             assert_eq!(table.bucket_limits("pages").stored_bytes, quota);
             assert!(table.has_storage("pages", CACHE));
+        }
+    }
+
+    #[test]
+    fn protection_wins_over_concurrent_eviction_and_its_end_does_not_start_it() {
+        let protect = |is_protected| StorageChange { is_protected: Some(is_protected), ..NOTHING };
+        let cache = set(AccessTable::default(), CACHE, 1);
+        let both = merged(cache, &set(AccessTable::default(), protect(true), 2));
+        let mut restored = AccessTable::default();
+        restored.restore(&both, 3, NodeId(1)).unwrap();
+        for table in [both, restored] {
+            assert!(table.bucket_storage("pages").is_protected && !table.bucket_storage("pages").evicts);
+            assert!(!set(table, protect(false), 4).bucket_storage("pages").evicts);
         }
     }
 

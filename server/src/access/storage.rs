@@ -14,12 +14,25 @@ use crate::process::clock::wall_ms;
 impl Access {
     /// Sets options of a bucket. Blocks until that is durable.
     pub fn set_storage(&self, bucket: &str, change: StorageChange) -> Result<(), Failure> {
-        self.change(|table| table.set_storage(bucket, change, wall_ms(), self.me).map_err(refused))
+        self.change(|table| self.apply_storage(table, bucket, change))
     }
 
     /// Fails as [`Self::set_storage`] would, but changes nothing.
     pub fn check_storage(&self, bucket: &str, change: StorageChange) -> Result<(), Failure> {
-        AccessTable::clone(&self.snapshot().table).set_storage(bucket, change, wall_ms(), self.me).map_err(refused)
+        self.apply_storage(&mut AccessTable::clone(&self.snapshot().table), bucket, change)
+    }
+
+    fn apply_storage(&self, table: &mut AccessTable, bucket: &str, change: StorageChange) -> Result<(), Failure> {
+        let before = table.bucket_storage(bucket);
+        if change.evicts.unwrap_or(before.evicts) && change.is_protected.unwrap_or(before.is_protected) {
+            let remedy = if change.evicts.is_some() { "--deletion-protection off" } else { "--when-full reject" };
+            let message = format!(
+                "bucket {bucket} can't have both deletion protection and eviction; nothing was changed. Use another \
+                 bucket for the cache, or add {remedy} to `quorate bucket set {bucket}`"
+            );
+            return Err(Failure::with_message(ErrorCode::Forbidden, message));
+        }
+        table.set_storage(bucket, change, wall_ms(), self.me).map_err(refused)
     }
 }
 

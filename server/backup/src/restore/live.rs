@@ -171,11 +171,12 @@ impl Restore<'_> {
         let max_bytes = saved.own_max_bytes(bucket).filter(|_| table.own_max_bytes(target).is_none());
         let (was, is) = (saved.bucket_storage(bucket), table.bucket_storage(target));
         // Eviction comes back only with the quota that it was chosen for.
-        let evicts = was.evicts && !is.evicts && table.bucket_limits(target).stored_bytes == 0;
+        let evicts = was.evicts && !is.evicts && !is.is_protected && table.bucket_limits(target).stored_bytes == 0;
         let mut quota = OptionChange::new(max_bytes, evicts.then_some(WhenFull::Evict), None);
         let mut options =
             OptionChange::new(None, None, (was.compresses && !is.compresses).then_some(Compression::Zstd));
-        options.deletion_protection = (was.is_protected && !is.is_protected && target == bucket).then_some(true);
+        options.deletion_protection =
+            (was.is_protected && !is.is_protected && !is.evicts && target == bucket).then_some(true);
         if properties == current && limits.is_none() && quota.is_empty() && options.is_empty() {
             return Ok(None);
         }

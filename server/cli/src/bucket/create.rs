@@ -134,7 +134,7 @@ struct OptionArguments {
     #[arg(long, value_name = "RETENTION", value_parser = parse_retention)]
     feed: Option<u64>,
 
-    /// Refuse to empty or drop the bucket: on or off.
+    /// Refuse to empty or drop the bucket, or to turn on eviction: on or off.
     #[arg(long, value_name = "STATE", num_args = 0..=1, default_missing_value = "on")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     deletion_protection: Option<bool>,
