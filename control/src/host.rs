@@ -10,9 +10,9 @@ use dynamo::{
     autopilot::Commit,
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
-    layout::{Layout, Member, View},
-    operation::{Failure, Operation, Outcome},
-    reap::{self, Answer, AuditPlan, Blocked, CacheSize, Filter, Notes, Reads, RegionAsk, Tally},
+    layout::{Layout, Level, Member, View},
+    operation::{Action, Address, Consistency, Failure, Operation, Outcome},
+    reap::{self, Answer, AuditPlan, Blocked, CLAIM_KEY, CacheSize, Claim, Filter, Notes, Reads, RegionAsk, Tally},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
     staging::Change,
     tick::Tick,
@@ -173,6 +173,18 @@ pub trait Replica {
     fn tombstone_budget(&self, tombstone_bytes: u64) -> u64;
     /// In the order of their names.
     fn caches(&self) -> Vec<Cache>;
+    /// Reads the claim on a bucket, if it has one.
+    async fn claim(&self, bucket: &str, layout: &Layout) -> Result<Option<Claim>, Failure> {
+        let address = Address::named(bucket, None, Bytes::from_static(CLAIM_KEY));
+        let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
+        let consistency = quorum.in_bucket(bucket.as_bytes(), layout);
+        let read = Operation { address, consistency, action: Action::Get { without_values: false } };
+        match self.execute(vec![read]).await.pop() {
+            Some(Outcome::Found { siblings, .. }) => Ok(Some(Claim::decode(siblings.iter().map(|it| &it.value[..])))),
+            Some(Outcome::Failed(failure)) => Err(failure),
+            Some(Outcome::NotFound { .. } | Outcome::Stored { .. }) | None => Ok(None),
+        }
+    }
     /// Schedules anti-entropy.
     fn sync_partitions(&self, partitions: &[u32]);
     /// Fails while the node shuts down.

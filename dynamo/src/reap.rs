@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod audit;
+mod claim;
 mod clearances;
 mod codec;
 mod eviction;
@@ -38,6 +39,7 @@ mod strip;
 mod sweep;
 
 pub use audit::{Audit, AuditPlan, Blocked};
+pub use claim::{CLAIM_KEY, Claim, EntryFormat, Keyspace};
 pub use clearances::{Clearances, Held, custody_term};
 pub use codec::MESSAGE_BYTES_MAX;
 pub use eviction::{CacheSize, Entry, ReadCoverage, Reads, Sample, needs_eviction, overflows};

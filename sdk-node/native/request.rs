@@ -6,8 +6,8 @@ use bytes::{Buf, Bytes};
 use quorate::{
     Consistency, Context, Error, Level, Segment,
     bridge::{
-        self, Ask, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, PutEntry, Request, ScanOptions,
-        ScanRange, WatchOptions,
+        self, AdapterCall, Ask, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, PutEntry, Request,
+        ScanOptions, ScanRange, WatchOptions,
     },
     types::{Edit, Kind},
 };

@@ -7,8 +7,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, pyclass, pymethods};
 use quorate::bridge::{
-    Ask, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, LockCall, PutEntry, Request, ScanOptions,
-    ScanRange, WatchOptions,
+    AdapterCall, Ask, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, LockCall, PutEntry, Request,
+    ScanOptions, ScanRange, WatchOptions,
 };
 
 use crate::{

@@ -34,6 +34,7 @@
 //! # }
 //! ```
 
+mod adapters;
 mod ask;
 mod batch;
 mod buckets;
@@ -69,6 +70,7 @@ pub use crate::{
     lock::LockHandle,
     update::Update,
 };
+pub use adapters::AdapterCall;
 pub use buckets::BucketCall;
 pub use call::{Ticket, connect};
 pub use groups::GroupCall;

@@ -3,6 +3,8 @@
 //! Applications use the methods of [`Client`]. The functions here are public for the `quorate` command, which adds
 //! progress reports and limits. They need a Tokio runtime with timers.
 
+pub(crate) mod cache;
+pub(crate) mod claim;
 mod empty;
 mod ensure;
 mod options;
@@ -21,6 +23,7 @@ use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
 use crate::{Bucket, Client, Error, deadline};
 
+pub use claim::claim_for_caches;
 pub use empty::{count_all_keys, empty, remove};
 pub(crate) use ensure::{Wanted, ensure};
 pub use options::{check_options, list_options, options_at, parse_retention, set_options};
@@ -134,7 +137,7 @@ impl EnsureBucket {
     }
 
     /// Sets what the bucket does at its quota. [`WhenFull::Evict`] needs a quota, and lets nodes delete any of the
-    /// bucket's keys, including those that it already has.
+    /// bucket's keys, including those that it already has. A bucket with deletion protection refuses it.
     pub fn when_full(mut self, policy: WhenFull) -> Self {
         self.wanted.options.when_full = Some(policy);
         self
@@ -146,7 +149,7 @@ impl EnsureBucket {
         self
     }
 
-    /// Sets whether the bucket refuses to be emptied or dropped.
+    /// Sets whether the bucket refuses to be emptied or dropped, and to evict. A bucket that evicts refuses it.
     pub fn deletion_protection(mut self, is_protected: bool) -> Self {
         self.wanted.options.deletion_protection = Some(is_protected);
         self

@@ -12,7 +12,7 @@ use dynamo::{
     ident::{OpId, StoreKey},
     layout::{ConflictRule, Level, View, bucket_of},
     operation::{Action, Basis, Consistency, Operation, Outcome},
-    reap::{Entry, ReadCoverage, Sample, overflows},
+    reap::{Claim, Entry, ReadCoverage, Sample, overflows},
     record,
     region_role::RegionRole,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
@@ -64,6 +64,8 @@ struct Evictor {
     grown_at: Duration,
     next_pass: Duration,
     warm_up: Option<WarmUp>,
+    /// The claim as last read, which applies while its owners are unreachable.
+    claim: Option<Option<Claim>>,
 }
 
 /// Never returns.
@@ -132,9 +134,15 @@ impl Evictor {
         if !is_due || began < self.next_pass || self.warm_up.is_some() {
             return false;
         }
+        self.claim = host.claim(&name, &host.layout()).await.ok().or(self.claim.take());
+        let Some(claim) = self.claim.clone() else {
+            (self.has_failed, self.next_pass) = (true, host.uptime() + IDLE_MIN);
+            return false;
+        };
         let rows = host.partition_statuses();
         let views = rows.iter().filter(|row| !row.is_moved).map(|row| (row.view.prefix, row.view)).collect();
-        let (mut sample, took) = (self.sample(host, &name, &views).await, host.elapsed(began));
+        let sampled_at = host.uptime();
+        let (mut sample, took) = (self.sample(host, &name, claim, &views).await, host.elapsed(sampled_at));
         self.coverage = sample.coverage();
         // Other owners may have evicted meanwhile, and the sample then lacks their victims.
         let Some(Cache { size, .. }) = find_cache(host, &name).filter(|it| self.coverage.is_due(it.size, limit)) else {
@@ -153,8 +161,14 @@ impl Evictor {
     }
 
     /// Reads on from the cursor, at most once around the node's partitions.
-    async fn sample(&mut self, host: &impl Host, name: &str, views: &BTreeMap<u32, View>) -> Sample {
-        let (mut sample, (first, resumed), mut yielded_at) = (Sample::default(), self.cursor, host.uptime());
+    async fn sample(
+        &mut self,
+        host: &impl Host,
+        name: &str,
+        claim: Option<Claim>,
+        views: &BTreeMap<u32, View>,
+    ) -> Sample {
+        let (mut sample, (first, resumed), mut yielded_at) = (Sample::new(claim), self.cursor, host.uptime());
         for (&partition, view) in views.range(first..).chain(views.range(..first)) {
             let mut after = resumed.filter(|_| partition == first);
             loop {

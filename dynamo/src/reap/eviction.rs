@@ -10,10 +10,11 @@ use core::cmp::Reverse;
 
 use bytes::Bytes;
 
+use super::Claim;
 use crate::{
     bug::{self, Bug},
     hlc,
-    ident::StoreKey,
+    ident::{StoreKey, is_items_name},
     operation::{Address, Sibling},
     record::{self, Record},
 };
@@ -82,6 +83,8 @@ pub struct ReadCoverage {
 
 #[derive(Debug, Default)]
 pub struct Sample {
+    /// Without a claim, every key of the bucket may be evicted.
+    claim: Option<Claim>,
     entries: Vec<Entry>,
     entry_bytes: u64,
     tombstone_bytes: u64,
@@ -98,6 +101,8 @@ pub struct Entry {
     expires: u64,
     pub clock: u64,
     reads: Option<Reads>,
+    /// Whether it is not a cache's entry, and so stays until it expires.
+    is_spared: bool,
 }
 
 pub fn needs_eviction(bytes: u64, bytes_max: u64) -> bool {
@@ -148,6 +153,10 @@ impl Reads {
 }
 
 impl Sample {
+    pub fn new(claim: Option<Claim>) -> Self {
+        Self { claim, ..Self::default() }
+    }
+
     /// Skips a damaged record. `reads` is only called for an entry.
     pub fn add(&mut self, store_key: &StoreKey, stored: &Bytes, reads: impl FnOnce() -> Option<Reads>) {
         let bytes = stored.len() as u64;
@@ -157,13 +166,17 @@ impl Sample {
         }
         let Ok(Record { bucket, key, object, digest, .. }) = record::decode(store_key, stored) else { return };
         let Some(expires) = object.live().map(|version| end_of_life(version.expires)).max() else { return };
+        let is_spared = self.claim.as_ref().is_some_and(|claim| {
+            let mut values = object.versions.iter().filter_map(|it| Some((it.content.bytes()?, it.expires > 0)));
+            is_items_name(&bucket) || !values.all(|(value, expires)| claim.may_evict(&key, value, expires))
+        });
         // Copies, so that the value is not kept in memory.
         let (bucket, key) = (Bytes::copy_from_slice(&bucket), Bytes::copy_from_slice(&key));
         let (address, clock) =
             (Address { store_key: *store_key, bucket, key }, record::newest_clock(stored).unwrap_or(0));
         let (value_bytes, reads) = (object.value_bytes(), reads());
         self.entry_bytes += bytes;
-        self.entries.push(Entry { address, digest, bytes, value_bytes, expires, clock, reads });
+        self.entries.push(Entry { address, digest, bytes, value_bytes, expires, clock, reads, is_spared });
     }
 
     pub fn is_complete(&self) -> bool {
@@ -190,6 +203,7 @@ impl Sample {
         let excess = size.excess(limit);
         let most = if self.is_complete() { share(self.entry_bytes, PARTIAL_SAMPLE_PERCENT, 100) } else { u64::MAX };
         let mut wanted = share(self.entry_bytes, excess, size.entry_bytes.max(1)).min(most).max(excess.min(1));
+        self.entries.retain(|entry| !entry.is_spared || entry.expires <= hlc::clock_of(wall_ms));
         self.entries.sort_by_cached_key(|entry| {
             let is_useless = entry.expires <= hlc::clock_of(wall_ms) || entry.is_misdated(dating_ms);
             (Reverse(is_useless), Reverse(entry.disuse(wall_ms)), entry.clock)

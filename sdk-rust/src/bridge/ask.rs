@@ -192,6 +192,9 @@ impl Bucket {
                     bucket.handle().shared.ready(deadline).await.map(|()| Answer::Values(Vec::new()))
                 })
             }
+            Request::Adapter(call) => {
+                tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket))
+            }
             Request::Bucket(call) => {
                 let limit = options.timeout;
                 tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket, limit))

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::{TryFutureExt, future::BoxFuture};
 
-use super::{Answer, Ask, BucketCall, GroupCall, ListOptions, LockHandle, PutEntry};
+use super::{AdapterCall, Answer, Ask, BucketCall, GroupCall, ListOptions, LockHandle, PutEntry};
 use crate::{
     Error,
     types::{Edit, Kind},
@@ -28,6 +28,8 @@ pub enum Request {
     Ready,
     /// Create, list, empty or drop buckets.
     Bucket(BucketCall),
+    /// A call of a cache or session adapter.
+    Adapter(AdapterCall),
     /// Increment a counter in a strong bucket: [`Answer::Values`], with the result as decimal text.
     Increment {
         /// The key.

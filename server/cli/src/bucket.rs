@@ -1,5 +1,6 @@
 //! `quorate bucket`: lists, describes, creates, configures, empties and drops buckets (namespaces for keys).
 
+mod claim;
 mod create;
 mod empty;
 mod old_clients;
@@ -34,6 +35,7 @@ pub enum Bucket {
     Ensure(create::Ensure),
     Set(Set),
     Limit(Limit),
+    Claim(claim::Claim),
     Empty(Empty),
     Drop(Drop),
 }
@@ -109,6 +111,7 @@ impl Bucket {
             Self::Create(command) => command.run(),
             Self::Ensure(command) => command.run(),
             Self::Set(command) => command.run(),
+            Self::Claim(command) => command.run(),
             Self::Empty(command) => command.deletion.delete(false),
             Self::Drop(command) => command.deletion.delete(true),
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dynamo::layout::{BucketProperties, ConflictRule, Layout};
-use quorate::buckets::{Options, list_options};
+use quorate::buckets::{Options, claim_for_caches, list_options};
 use serde_json::{Value, json};
 
 use super::{create::checked, level_word, properties, readable_names, rule_word};
@@ -35,6 +35,11 @@ pub async fn list(connection: &ClusterConnection) -> Result<Value, AdminError> {
 pub async fn is_protected(connection: &ClusterConnection, name: &str) -> Result<bool, quorate::Error> {
     let options = list_options(connection.client(), false).await?;
     Ok(options.get(name).is_some_and(|options| options.deletion_protection))
+}
+
+/// Lets cache adapters use a bucket although it has keys that they do not recognize.
+pub async fn claim(connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
+    Ok(claim_for_caches(connection.client(), name).await?)
 }
 
 fn as_json(layout: &Layout, name: &str, limits: &Limits, options: &Options) -> Value {

@@ -7,11 +7,11 @@ use dynamo::{
     command::{Attempt, Attempts, Command, MARGIN_MS},
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
-    layout::View,
+    layout::{Layout, View},
     maintenance::Input,
     operation::{Failure, Operation, Outcome},
     peer::TreePath,
-    reap::{Answer, Filter, Notes, Reads, RegionAsk, Reply},
+    reap::{Answer, Claim, Filter, Notes, Reads, RegionAsk, Reply},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
 };
 use futures_util::future::join_all;
@@ -134,6 +134,11 @@ impl Replica for NodeHost {
 
     async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome> {
         join_all(operations.into_iter().map(|operation| self.fork().execute_one(operation))).await
+    }
+
+    /// Only framework adapters make claims, and the simulated applications use none.
+    async fn claim(&self, _: &str, _: &Layout) -> Result<Option<Claim>, Failure> {
+        Ok(None)
     }
 
     fn is_store_crowded(&self) -> bool {
