@@ -124,6 +124,18 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             let (conflict_rule, max_bytes, when_full, compression, feed, protection,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
             RequestKind::from(ensure_bucket(conflict_rule, level, [max_bytes, when_full, compression, feed, protection]))
         }
+        Opcode::ClaimBucket => {
+            let (rule, format, prefix, max_bytes, when_full,) = (string(rest)?, list(rest, string)?.pop(), text(rest)?, list(rest, string)?.pop(), list(rest, string)?.pop(),);
+            RequestKind::from(Request::Adapter(AdapterCall::Claim { rule, format, prefix, max_bytes, when_full }))
+        }
+        Opcode::ClearCache => {
+            let (format, prefix,) = (string(rest)?, text(rest)?,);
+            RequestKind::from(Request::Adapter(AdapterCall::Clear(format, prefix)))
+        }
+        Opcode::DiscardEntry => {
+            let (key,) = (text(rest)?,);
+            RequestKind::from(Request::Adapter(AdapterCall::Discard(key)))
+        }
         Opcode::Scan => {
             let (range, segment, values, all_buckets,) = (range(rest)?, segment(rest)?, count(rest)? != 0, count(rest)? != 0,);
             RequestKind::from(scan(range, segment, values, all_buckets, options))

@@ -35,6 +35,9 @@ export interface Arguments {
     [Opcode.RankingCount]: [];
     [Opcode.RankingTop]: [limit: number, after: Key];
     [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined, feed: string | undefined, protection: string | undefined];
+    [Opcode.ClaimBucket]: [rule: string, format: string | undefined, prefix: Key, max_bytes: string | undefined, when_full: string | undefined];
+    [Opcode.ClearCache]: [format: string, prefix: Key];
+    [Opcode.DiscardEntry]: [key: Key];
     [Opcode.Scan]: [range: Range, segment: string, values: boolean, all_buckets: boolean];
     [Opcode.Watch]: [prefix: Key, since: Key, segment: string, resync: boolean, all_buckets: boolean];
     [Opcode.Feed]: [since: Key, existing: boolean, segment: string];
@@ -169,6 +172,20 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.optional(compression, (word) => request.text(word));
         request.optional(feed, (word) => request.text(word));
         request.optional(protection, (word) => request.text(word));
+    },
+    [Opcode.ClaimBucket](request, [rule, format, prefix, max_bytes, when_full]) {
+        request.text(rule);
+        request.optional(format, (word) => request.text(word));
+        request.text(prefix);
+        request.optional(max_bytes, (word) => request.text(word));
+        request.optional(when_full, (word) => request.text(word));
+    },
+    [Opcode.ClearCache](request, [format, prefix]) {
+        request.text(format);
+        request.text(prefix);
+    },
+    [Opcode.DiscardEntry](request, [key]) {
+        request.text(key);
     },
     [Opcode.Scan](request, [range, segment, values, all_buckets]) {
         request.range(range);

@@ -525,6 +525,55 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
+            #[pyo3(signature = (rule, format, prefix, max_bytes, when_full, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn claim_bucket<'py>(
+                this: &Bound<'py, Self>,
+                rule: &str,
+                format: Optional<'_, 'py>,
+                prefix: Optional<'_, 'py>,
+                max_bytes: Optional<'_, 'py>,
+                when_full: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(None, None, None, None, None)?;
+                let rule = rule.to_owned();
+                let format = format.map(|word| argument::text(word, "format")).transpose()?;
+                let prefix = argument::data_or_empty(prefix, "prefix")?;
+                let max_bytes = max_bytes.map(|word| argument::text(word, "max_bytes")).transpose()?;
+                let when_full = when_full.map(|word| argument::text(word, "when_full")).transpose()?;
+                let request = Request::Adapter(AdapterCall::Claim { rule, format, prefix, max_bytes, when_full });
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (format, prefix, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn clear_cache<'py>(
+                this: &Bound<'py, Self>,
+                format: &str,
+                prefix: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(None, None, None, None, None)?;
+                let format = format.to_owned();
+                let prefix = argument::data_or_empty(prefix, "prefix")?;
+                let request = Request::Adapter(AdapterCall::Clear(format, prefix));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (key, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn discard_entry<'py>(
+                this: &Bound<'py, Self>,
+                key: &Bound<'py, PyAny>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(None, None, None, None, None)?;
+                let key = argument::data(key, "key")?;
+                let request = Request::Adapter(AdapterCall::Discard(key));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
             #[pyo3(signature = (update, /))]
             #[allow(clippy::too_many_arguments)]
             fn update_read<'py>(
