@@ -246,19 +246,20 @@ class _AsyncKeyspace(Generic[T]):
 
     @overload
     async def get_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
-        self, keys: Iterable[Data], *, return_errors: Literal[False] = False, level: Level | None = None,
-        r: int | None = None, n: int | None = None, timeout: Duration | None = None,
+        self, keys: Iterable[Data], *, return_errors: Literal[False] = False, raise_errors: Literal[True] = True,
+        level: Level | None = None, r: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Found[T] | None]: ...
     @overload
     async def get_many(
-        self, keys: Iterable[Data], *, return_errors: bool, level: Level | None = None, r: int | None = None,
-        n: int | None = None, timeout: Duration | None = None,
+        self, keys: Iterable[Data], *, return_errors: bool = False, raise_errors: bool = True,
+        level: Level | None = None, r: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Found[T] | None | QuorateError]: ...
     async def get_many(
         self,
         keys: Iterable[Data],
         *,
         return_errors: bool = False,
+        raise_errors: bool = True,
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
@@ -267,13 +268,14 @@ class _AsyncKeyspace(Generic[T]):
         """Reads multiple keys. Returns one result per key, in input order: the values or `None`.
 
         If any read fails, raises a `QuorateError` that has all `results`. With `return_errors`, returns those instead.
+        `raise_errors=False` is its former name.
 
         >>> stored = await db.put("one", "1")
         >>> one, two = await db.get_many(["one", "no such key"])
         >>> one.value, two
         (b'1', None)
         """
-        return await self._ended(self._calls.get_many(keys, return_errors, level, r, n, timeout))
+        return await self._ended(self._calls.get_many(keys, return_errors or not raise_errors, level, r, n, timeout))
 
     @overload
     async def put_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)

@@ -214,19 +214,20 @@ class _Keyspace(Generic[T]):
 
     @overload
     def get_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
-        self, keys: Iterable[Data], *, return_errors: Literal[False] = False, level: Level | None = None,
-        r: int | None = None, n: int | None = None, timeout: Duration | None = None,
+        self, keys: Iterable[Data], *, return_errors: Literal[False] = False, raise_errors: Literal[True] = True,
+        level: Level | None = None, r: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Found[T] | None]: ...
     @overload
     def get_many(
-        self, keys: Iterable[Data], *, return_errors: bool, level: Level | None = None, r: int | None = None,
-        n: int | None = None, timeout: Duration | None = None,
+        self, keys: Iterable[Data], *, return_errors: bool = False, raise_errors: bool = True,
+        level: Level | None = None, r: int | None = None, n: int | None = None, timeout: Duration | None = None,
     ) -> list[Found[T] | None | QuorateError]: ...
     def get_many(
         self,
         keys: Iterable[Data],
         *,
         return_errors: bool = False,
+        raise_errors: bool = True,
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
@@ -235,13 +236,14 @@ class _Keyspace(Generic[T]):
         """Reads multiple keys. Returns one result per key, in input order: the values or `None`.
 
         If any read fails, raises a `QuorateError` that has all `results`. With `return_errors`, returns those instead.
+        `raise_errors=False` is its former name.
 
         >>> stored = db.put("one", "1")
         >>> one, two = db.get_many(["one", "no such key"])
         >>> one.value, two
         (b'1', None)
         """
-        return self._calls.get_many(keys, return_errors, level, r, n, timeout)
+        return self._calls.get_many(keys, return_errors or not raise_errors, level, r, n, timeout)
 
     @overload
     def put_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
