@@ -7,7 +7,7 @@ import { types } from 'node:util';
 
 import { type Change, HeaderField, type Opcode } from './generated/codes.js';
 import { type Arguments, ENCODERS } from './generated/requests.js';
-import { contextBytes, itemCount, levelNumber, milliseconds, replicas, wrongType } from './options.js';
+import { contextBytes, itemCount, levelNumber, milliseconds, replicas, wellFormed, wrongType } from './options.js';
 import type { DeleteOptions, Key, PutOptions, ReadOptions, ScanOptions, Value, WriteOptions } from './options.js';
 import { Session } from './session.js';
 
@@ -113,12 +113,38 @@ export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOption
   };
 }
 
-/** A key or a value. */
+/** A key or a value. Other typed arrays are refused, because their bytes depend on the machine. */
 export function textOf(name: string, text: Key | Value): Key | Value {
-  if (typeof text !== 'string' && !types.isUint8Array(text)) {
-    throw wrongType(name, 'a string or a Uint8Array', text);
+  if (typeof text === 'string') {
+    return wellFormed(name, text);
+  }
+  if (!types.isUint8Array(text)) {
+    throw new TypeError(`${wrongType(name, 'a string or a Uint8Array', text).message}; ${remedyFor(text)}`);
+  }
+  if (text.length === 0 && isDetached(text)) {
+    throw new TypeError(`${name}: its ArrayBuffer was transferred or shrunk, so its bytes are gone; pass a copy`);
   }
   return text;
+}
+
+function remedyFor(value: unknown): string {
+  if (ArrayBuffer.isView(value)) {
+    return 'for its raw memory, pass new Uint8Array(x.buffer, x.byteOffset, x.byteLength)';
+  }
+  if (types.isAnyArrayBuffer(value)) {
+    return 'pass new Uint8Array(x)';
+  }
+  return 'convert it, or for values give the bucket a codec such as codecs.json()';
+}
+
+/** Such an array looks empty, but its methods throw. */
+function isDetached(bytes: Uint8Array): boolean {
+  try {
+    bytes.at(0);
+    return false;
+  } catch {
+    return true;
+  }
 }
 
 /** A put. */

@@ -1,4 +1,4 @@
-//! Converts Python arguments into Rust types: keys and values (from any bytes-like object), call options and batch
+//! Converts Python arguments into Rust types: keys and values (from text or bytes), call options and batch
 //! entries. A wrong type raises `TypeError` and a wrong value `InvalidRequestError`, both before anything is sent.
 
 use std::time::{Duration, SystemTime};
@@ -9,8 +9,8 @@ use pyo3::{
     exceptions::PyTypeError,
     sync::PyOnceLock,
     types::{
-        PyAnyMethods, PyBytes, PyBytesMethods, PyMapping, PyMappingMethods, PyMemoryView, PyString, PyStringMethods,
-        PyTypeMethods,
+        PyAnyMethods, PyBool, PyByteArray, PyByteArrayMethods, PyBytes, PyBytesMethods, PyMapping, PyMappingMethods,
+        PyMemoryView, PyString, PyStringMethods, PyTypeMethods,
     },
 };
 use quorate::{
@@ -23,8 +23,11 @@ use crate::{context::Context, error, format::Format};
 /// An optional argument as the interpreter passes it. `None` selects the bucket's default.
 pub(crate) type Optional<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
 
-/// Converts a key or value: a `str`, or any object that supports the buffer protocol. The bytes are copied, because the
-/// caller may modify its buffer while the I/O thread reads it.
+/// Converts a key or value: a `str`, `bytes`, a `bytearray` or a `memoryview` of bytes. The bytes are copied, because
+/// the caller may modify its buffer while the I/O thread reads it.
+///
+/// Other objects with the buffer protocol are refused. Their memory is not their value: a NumPy integer would be stored
+/// in the machine's byte order, and an array of objects as addresses.
 pub(crate) fn data(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
     if let Ok(bytes) = object.cast::<PyBytes>() {
         return Ok(Bytes::copy_from_slice(bytes.as_bytes()));
@@ -32,14 +35,34 @@ pub(crate) fn data(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
     if let Ok(text) = object.cast::<PyString>() {
         return Ok(Bytes::copy_from_slice(text.to_str()?.as_bytes()));
     }
-    let wrong_type = || {
-        let found = object.get_type().name().map_or_else(|_| "an unknown type".to_owned(), |name| name.to_string());
-        PyTypeError::new_err(format!("{what}: expected str or a bytes-like object, not {found}"))
+    if let Ok(bytes) = object.cast::<PyByteArray>() {
+        return Ok(bytes.to_vec().into());
+    }
+    let Ok(view) = object.cast::<PyMemoryView>() else { return Err(not_data(object, what)) };
+    // A cast hides the type of the items, so the viewed object is checked too.
+    let whole = PyMemoryView::from(&view.getattr("obj")?).unwrap_or_else(|_| view.clone());
+    if !is_bytes(view)? || !is_bytes(&whole)? {
+        return Err(PyTypeError::new_err(format!(
+            "{what}: expected a contiguous memoryview of bytes, not one that is cast, strided or of other items; to \
+             store its raw memory, pass view.tobytes()"
+        )));
+    }
+    Ok(Bytes::copy_from_slice(view.call_method0("tobytes")?.cast::<PyBytes>()?.as_bytes()))
+}
+
+fn is_bytes(view: &Bound<'_, PyMemoryView>) -> PyResult<bool> {
+    Ok(matches!(view.getattr("format")?.extract::<String>()?.as_str(), "B" | "c" | "<B" | "<c")
+        && view.getattr("ndim")?.extract::<usize>()? == 1
+        && view.getattr("contiguous")?.is_truthy()?)
+}
+
+fn not_data(object: &Bound<'_, PyAny>, what: &str) -> pyo3::PyErr {
+    let found = object.get_type().name().map_or_else(|_| "an unknown type".to_owned(), |name| name.to_string());
+    let advice = match PyMemoryView::from(object) {
+        Ok(_) => "pass str(x) for its text, or memoryview(x).tobytes() for its raw memory",
+        Err(_) => "convert it to str or bytes, or for values give the bucket a codec such as quorate.codecs.json",
     };
-    let view = PyMemoryView::from(object).map_err(|_| wrong_type())?;
-    // A view may have any shape and item type; `tobytes` gives its bytes in order.
-    let bytes = view.call_method0("tobytes")?;
-    Ok(Bytes::copy_from_slice(bytes.cast::<PyBytes>()?.as_bytes()))
+    PyTypeError::new_err(format!("{what}: expected str or a bytes-like object, not {found}; {advice}"))
 }
 
 /// Converts the options of a read or write.
@@ -145,7 +168,7 @@ pub(crate) fn duration(seconds: Optional<'_, '_>, what: &str) -> PyResult<Option
     } else {
         seconds.extract::<f64>()
     };
-    let Ok(number) = number else {
+    let Some(number) = number.ok().filter(|_| !seconds.is_instance_of::<PyBool>()) else {
         return Err(PyTypeError::new_err(format!("{what}: expected a number of seconds or a timedelta")));
     };
     let valid = Duration::try_from_secs_f64(number);
@@ -251,6 +274,9 @@ pub(crate) fn endpoints(endpoints: &Bound<'_, PyAny>) -> PyResult<String> {
 
 /// Converts an integer.
 pub(crate) fn integer(number: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
+    if number.is_instance_of::<PyBool>() {
+        return Err(PyTypeError::new_err(format!("{what}: expected an integer, not bool; pass int(x) to count it")));
+    }
     number.extract::<i64>().map_err(|cause| match cause.is_instance_of::<PyTypeError>(number.py()) {
         true => PyTypeError::new_err(format!("{what}: expected an integer")),
         false => error::invalid(number.py(), &format!("{what}: out of range")),

@@ -7,12 +7,12 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer, TypeVar
+    from typing_extensions import TypeVar
 
     from quorate._native import Context, Session
 
     T = TypeVar("T", default=bytes)
-    Data: TypeAlias = str | Buffer
+    Data: TypeAlias = str | bytes | bytearray | memoryview
     Pair: TypeAlias = tuple[Data, Data] | tuple[Data, Data, Context | None]
     # Mappings are invariant in their keys: one with `str` keys is not one with `str | bytes` keys.
     Entries: TypeAlias = Mapping[str, Data] | Mapping[bytes, Data] | Iterable[Pair]
