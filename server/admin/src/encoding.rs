@@ -3,6 +3,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use dynamo::ident::KeyName;
+use quorate::types::Kind;
 use serde_json::Value;
 
 /// Adds bytes to a JSON object: under `name` when they are UTF-8 text, under `name_base64` when they are not.
@@ -20,6 +21,22 @@ pub fn insert_value(object: &mut Value, bytes: &Bytes) {
     if let quorate::types::Value::Counter(total) = typed {
         object["as_text"]["counter"] = total.to_string().into();
     }
+    if let Some(text) = map_with_long_numbers(bytes) {
+        object["as_text"]["map"] = text.into();
+    }
+}
+
+/// The JSON text of a map, if it may have a number that a 64-bit float would round.
+fn map_with_long_numbers(bytes: &Bytes) -> Option<String> {
+    /// A float holds every number that has fewer digits.
+    const LONG_DIGITS: usize = 16;
+    let (Kind::Map, texts) = quorate::bridge::view(bytes)? else { return None };
+    let field = |pair: &[Bytes]| {
+        format!("{}:{}", Value::from(String::from_utf8_lossy(&pair[0])), String::from_utf8_lossy(&pair[1]))
+    };
+    let text = format!("{{{}}}", texts.chunks_exact(2).map(field).collect::<Vec<_>>().join(","));
+    let is_long = text.split(|next: char| !next.is_ascii_digit() && next != '.').any(|run| run.len() >= LONG_DIGITS);
+    is_long.then_some(text)
 }
 
 /// Adds the bucket, the group if there is one, and the key to a JSON object.
@@ -40,9 +57,22 @@ pub fn insert_clock(object: &mut Value, clock: u64) {
 
 #[cfg(test)]
 mod tests {
+    use dynamo::crdt::{self, State};
     use serde_json::Value;
 
-    use super::insert_json;
+    use super::{insert_json, insert_value};
+
+    #[test]
+    fn a_map_with_a_long_number_comes_with_its_exact_text() {
+        let as_text = |number: &'static str| {
+            let state = State::from_value(crdt::Value::Map(vec![("a".into(), number.into())]), 1).unwrap();
+            let mut object = Value::Null;
+            insert_value(&mut object, &state.encode().into());
+            object["as_text"]["map"].clone()
+        };
+        assert_eq!(as_text("1234.123456789012345678"), r#"{"a":1234.123456789012345678}"#);
+        assert_eq!(as_text("0.1"), Value::Null);
+    }
 
     #[test]
     fn json_names_the_notation() {

@@ -272,6 +272,6 @@ function contentOf(sibling) {
   if (type === undefined) {
     return { bytes: bytesIn(sibling, 'value') };
   }
-  const text = type === 'counter' ? sibling.as_text.counter : JSON.stringify(sibling[type], null, 2);
+  const text = sibling.as_text?.[type] ?? JSON.stringify(sibling[type], null, 2);
   return { bytes: new TextEncoder().encode(text), type };
 }
