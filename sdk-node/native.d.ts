@@ -157,6 +157,12 @@ export interface Failure {
   elapsedMs: number
 }
 
+/**
+ * Returns the encoded result of an update with the stored fields that its codec does not know, or why they would be
+ * lost. `reencode` decodes a value and encodes it again, or returns why it can't.
+ */
+export declare function keepUnknownFields(result: Uint8Array, stored: Array<Buffer>, reencode: (arg: Buffer) => Buffer | string): Buffer | string
+
 /** A log record of the client. */
 export interface LogRecord {
   /** Its level: `error`, `warn`, `info` or `debug`. */

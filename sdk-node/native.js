@@ -842,6 +842,7 @@ module.exports.NativeScan = nativeBinding.NativeScan
 module.exports.NativeSession = nativeBinding.NativeSession
 module.exports.NativeUpdate = nativeBinding.NativeUpdate
 module.exports.checkContext = nativeBinding.checkContext
+module.exports.keepUnknownFields = nativeBinding.keepUnknownFields
 module.exports.parseContext = nativeBinding.parseContext
 module.exports.scanCursor = nativeBinding.scanCursor
 module.exports.version = nativeBinding.version

@@ -18,7 +18,7 @@ mod session;
 mod settings;
 
 use bytes::Bytes;
-use napi::bindgen_prelude::{Buffer, Either};
+use napi::bindgen_prelude::{Buffer, Either, Function};
 use napi_derive::napi;
 use quorate::{Context, KeyName, bridge};
 
@@ -61,6 +61,25 @@ pub fn view(values: Vec<Buffer>) -> Option<NativeView> {
     let (kind, texts) = bridge::view_siblings(&values)?;
     let texts = texts.iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect();
     Some(NativeView { kind: kind.name(), texts })
+}
+
+/// Returns the encoded result of an update with the stored fields that its codec does not know, or why they would be
+/// lost. `reencode` decodes a value and encodes it again, or returns why it can't.
+#[napi(catch_unwind)]
+pub fn keep_unknown_fields(
+    result: &[u8],
+    stored: Vec<Buffer>,
+    reencode: Function<Buffer, Either<Buffer, String>>,
+) -> Either<Buffer, String> {
+    let stored: Vec<Bytes> = stored.iter().map(|value| Bytes::copy_from_slice(value)).collect();
+    let reencode = |bytes: &[u8]| match reencode.call(bytes.to_vec().into()).map_err(|error| error.to_string())? {
+        Either::A(known) => Ok(Bytes::copy_from_slice(&known)),
+        Either::B(why) => Err(why),
+    };
+    match quorate::codec::keep_unknown_fields(Bytes::copy_from_slice(result), &stored, reencode, |why| why) {
+        Ok(merged) => Either::A(merged.to_vec().into()),
+        Err(why) => Either::B(why),
+    }
 }
 
 /// The token that resumes a scan after this key.

@@ -4,7 +4,8 @@ import { inspect, types } from 'node:util';
 
 import { DecodeError, SiblingsError } from './errors.js';
 import { ErrorCode } from './generated/codes.js';
-import { type Codec, type Input, type Key, type Resolver, type Value, wrongType } from './options.js';
+import { native } from './native.js';
+import type { Codec, Input, Key, Resolver, Value } from './options.js';
 import { textOf } from './request.js';
 
 /** How the values of a bucket or group are written and read. Without a codec, `T` is `Buffer`. */
@@ -26,6 +27,26 @@ export class Format<T> {
     return codec === undefined ? textOf(name, value as Value) : textOf('the encoded value', codec.encode(value as T));
   }
 
+  /** Encodes the result of an update that has read `stored`, keeping the fields that the codec does not know. */
+  encodeOver(value: Input<T>, stored: Buffer[]): Buffer {
+    const { codec } = this;
+    const result = toBuffer('the merged value', this.encode('the merged value', value));
+    if (codec === undefined) {
+      return result;
+    }
+    const merged = native.keepUnknownFields(result, stored, (bytes) => {
+      try {
+        return toBuffer('the encoded value', codec.encode(codec.decode(bytes)));
+      } catch (cause) {
+        return `the codec cannot read a value and write it back, so the update's result was not sent: ${reasonOf(cause)}`;
+      }
+    });
+    if (typeof merged === 'string') {
+      throw new TypeError(merged);
+    }
+    return merged;
+  }
+
   decode(key: Key, bytes: Buffer): T {
     const { codec } = this;
     return codec === undefined ? (bytes as T) : this.decodeWith(key, bytes, (data) => codec.decode(data));
@@ -38,8 +59,7 @@ export class Format<T> {
     } catch (cause) {
       const { bucket, group } = this;
       const place = `${group === undefined ? '' : `group ${quoted(group)} of `}bucket ${bucket}`;
-      const reason = types.isNativeError(cause) || cause instanceof Error ? cause.message : inspect(cause);
-      const message = `the value of key ${quoted(key)} in ${place} cannot be decoded: ${reason}`;
+      const message = `the value of key ${quoted(key)} in ${place} cannot be decoded: ${reasonOf(cause)}`;
       const stored = { bucket, group, key: Buffer.from(key), bytes: Buffer.from(bytes) };
       throw new DecodeError(message, { code: ErrorCode.Decode, ...stored, cause });
     }
@@ -61,16 +81,15 @@ export class Format<T> {
 
 /** A value as a buffer. */
 export function toBuffer(name: string, value: unknown): Buffer {
-  if (Buffer.isBuffer(value)) {
-    return value;
+  const data = textOf(name, value as Value);
+  if (typeof data === 'string') {
+    return Buffer.from(data);
   }
-  if (typeof value === 'string') {
-    return Buffer.from(value);
-  }
-  if (types.isUint8Array(value)) {
-    return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-  }
-  throw wrongType(name, 'a string or a Uint8Array', value);
+  return Buffer.isBuffer(data) ? data : Buffer.from(data.buffer, data.byteOffset, data.byteLength);
+}
+
+function reasonOf(cause: unknown): string {
+  return types.isNativeError(cause) || cause instanceof Error ? cause.message : inspect(cause);
 }
 
 function quoted(name: Key): string {

@@ -59,6 +59,17 @@ impl Format {
         encode(self.codec.as_ref(), value, what)
     }
 
+    /// Encodes the result of an update that has read `stored`, keeping the fields that the codec does not know.
+    pub(crate) fn encode_over(&self, value: &Bound<'_, PyAny>, stored: &[Bytes]) -> PyResult<Bytes> {
+        let (py, result) = (value.py(), self.encode(value, "the merged value")?);
+        let Some(codec) = &self.codec else { return Ok(result) };
+        let _guard = ExitGuard::new();
+        let reencode = |bytes: &[u8]| {
+            self.encode(&codec.bind(py).call_method1(intern!(py, "decode"), (PyBytes::new(py, bytes),))?, "value")
+        };
+        quorate::codec::keep_unknown_fields(result, stored, reencode, PyTypeError::new_err)
+    }
+
     /// Visits the Python objects for the garbage collector. A resolver can form a reference cycle with its bucket:
     /// `self.carts = db.bucket("carts", resolver=self.merge)`.
     pub(crate) fn traverse(&self, visit: &PyVisit<'_>) -> Result<(), PyTraverseError> {

@@ -14,12 +14,20 @@
 //! # }
 //! ```
 
+mod pairing;
+mod tree;
+mod unknown_fields;
+
 use std::{any::type_name, fmt, marker::PhantomData};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{Bucket, Delete, Error, Found, IntoBytes, KeyName, Put, Stored, found::Origin};
+
+// For the language bindings, whose codecs are not `Codec`s.
+#[doc(hidden)]
+pub use unknown_fields::keep_unknown_fields;
 
 /// Why a codec rejected a value.
 pub type CodecError = Box<dyn std::error::Error + Send + Sync>;
@@ -117,6 +125,9 @@ impl<C: Codec> TypedBucket<C> {
     }
 
     /// Performs a read-modify-write. See [`Bucket::update`]. A value that can't be decoded is not overwritten.
+    ///
+    /// If the codec writes JSON, stored fields that it does not know are kept, and so are all digits of the numbers that
+    /// `merge` leaves unchanged. Where that would need a guess, the update fails with [`Error::InvalidRequest`].
     pub async fn update(
         &self,
         key: impl IntoBytes,
@@ -124,9 +135,9 @@ impl<C: Codec> TypedBucket<C> {
     ) -> Result<Stored, Error> {
         let key = key.into_bytes();
         let origin = Origin::of(&self.bucket.address(key.clone()));
-        let merge_bytes = |values: &[Bytes]| {
-            let values = values.iter().map(|bytes| self.decode_at(Some(&origin), bytes)).collect::<Result<_, _>>()?;
-            self.encode(&merge(values))
+        let merge_bytes = |stored: &[Bytes]| {
+            let values = stored.iter().map(|bytes| self.decode_at(Some(&origin), bytes)).collect::<Result<_, _>>()?;
+            self.encode_over(&merge(values), stored)
         };
         self.bucket.try_update(key, merge_bytes).await
     }
@@ -134,6 +145,11 @@ impl<C: Codec> TypedBucket<C> {
     fn encode(&self, value: &C::Value) -> Result<Bytes, Error> {
         let invalid = |why| Error::invalid(format!("the value can't be encoded: {why}; it was not sent"));
         self.codec.encode(value).map_err(invalid)
+    }
+
+    /// Encodes the result of an update that has read `stored`.
+    fn encode_over(&self, value: &C::Value, stored: &[Bytes]) -> Result<Bytes, Error> {
+        keep_unknown_fields(self.encode(value)?, stored, |bytes| self.encode(&self.decode(bytes)?), Error::invalid)
     }
 
     fn decode_at(&self, origin: Option<&Origin>, bytes: &[u8]) -> Result<C::Value, Error> {

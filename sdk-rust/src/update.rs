@@ -54,6 +54,8 @@ struct State {
     turn: Option<TurnSignal>,
     /// The result of the last read; `None` before a read and after a write.
     seen: Option<ReadVersions>,
+    /// The values that the last read returned.
+    values: Vec<Bytes>,
     /// The merged value that is being written, and the read it is based on.
     merged: Option<(Bytes, ReadVersions)>,
     /// Earlier updates whose changes are in this one's value, and which wait for its write.
@@ -144,6 +146,11 @@ impl Update {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
+    /// Returns the values that this round has read, for a codec that keeps their unknown fields.
+    pub fn values_read(&self) -> Vec<Bytes> {
+        self.lock().values.clone()
+    }
+
     /// Returns the error to report when a merge is abandoned because the update timed out.
     pub fn overdue(&self) -> Error {
         let message = "the update timed out before the values were merged, and the merged value was not sent; speed \
@@ -221,7 +228,8 @@ impl Update {
                 let mut state = self.lock();
                 (state.seen, state.others) = (Some(handed.seen), handed.unwritten);
                 state.unwritten_since = handed.unwritten_since;
-                return Ok(vec![handed.value]);
+                state.values = vec![handed.value];
+                return Ok(state.values.clone());
             }
         }
         let read = self.bucket.execute(self.read(), self.deadline).await;
@@ -244,7 +252,8 @@ impl Update {
         let may_be_strong = self.bucket.is_strong() || read.receipt().epoch > self.handle().shared.layout().epoch;
         let expires = if may_be_strong { inherited_expiry(last_expiry(siblings)) } else { last_expiry(siblings) };
         state.seen = Some(ReadVersions { context, expires, read_at });
-        Ok(siblings.iter().map(|sibling| sibling.value.clone()).collect())
+        state.values = siblings.iter().map(|sibling| sibling.value.clone()).collect();
+        Ok(state.values.clone())
     }
 
     /// Hands the write over to the key's next update, if one is queued that may continue from this value and none has
