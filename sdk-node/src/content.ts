@@ -1,10 +1,11 @@
 /** Decodes the counters, sets and maps that gets, scans, lists and watches return as bytes. */
 
-import { type Json, parseJson } from './json.js';
+import type { Decimal } from './decimal.js';
+import { EXACT, type Json, parseJson } from './json.js';
 import { native } from './native.js';
 
-/** The content of a counter, a set or a map. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
-export type Content = number | bigint | Set<string> | Map<string, Json | bigint>;
+/** The content of a counter, a set or a map. Numbers that a `number` would round are `bigint`s or `codecs.Decimal`s. */
+export type Content = number | bigint | Set<string> | Map<string, Json | bigint | Decimal>;
 
 /**
  * Decodes the stored values of a counter, set or map. Returns `undefined` for any other value.
@@ -13,7 +14,7 @@ export type Content = number | bigint | Set<string> | Map<string, Json | bigint>
  */
 export function contentOf(values: readonly Buffer[]): Content | undefined {
   const view = native.view([...values]);
-  const parse = (json: string): unknown => parseJson(json, { bigint: true });
+  const parse = (json: string): unknown => parseJson(json, EXACT);
   switch (view?.kind) {
     case 'counter':
       return parse(view.texts[0] ?? '0') as Content;

@@ -6,6 +6,7 @@
 import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
 
+import { Decimal, survivesAsNumber } from './decimal.js';
 import { wrongType } from './options.js';
 
 /** Any JSON value. */
@@ -15,10 +16,18 @@ export type Json = null | boolean | number | string | readonly Json[] | { readon
 export interface JsonOptions {
   /** Reads integers beyond `Number.MAX_SAFE_INTEGER` as `bigint`s. By default they cause a `DecodeError`. */
   readonly bigint?: boolean | undefined;
+  /**
+   * How to read a number that a `number` would round: as a `codecs.Decimal`, or rounded. By default it causes a
+   * `DecodeError`. Integers are never rounded.
+   */
+  readonly numbers?: 'decimal' | 'float' | undefined;
 }
 
-/** Every unsafe integer has at least 16 digits. */
-const LONG_DIGITS = /\d{16}/;
+/** Reads every number without loss. */
+export const EXACT: JsonOptions = { bigint: true, numbers: 'decimal' };
+
+/** Every number that would be rounded has 16 digits, or an exponent of three. */
+const MAY_BE_LONG = /[\d.]{16}|[eE][+-]?\d{3}/;
 
 /** The strings and numbers of valid JSON. Strings are matched so that the digits in them are skipped. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
@@ -26,36 +35,64 @@ const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const INTEGER = /^-?\d+$/;
 
 export function stringifyJson(value: unknown): string {
-  const json = stringify(value, '', new Set());
-  if (json === undefined) {
-    throw wrongType('value', 'a JSON value', value);
-  }
-  return json;
+  return stringifyDefined(value, '', new Set());
 }
 
 export function parseJson(json: string, options?: JsonOptions): unknown {
   const value: unknown = JSON.parse(json);
-  if (!LONG_DIGITS.test(json)) {
+  if (!MAY_BE_LONG.test(json)) {
     return value;
   }
-  // Before Node 22 a reviver does not see a number's digits, so unsafe integers pass through it as marked strings.
+  // Before Node 22 a reviver does not see a number's digits, so long numbers pass through it as marked strings.
   const mark = randomUUID();
-  const marked = json.replace(TOKENS, (token) => {
-    if (!INTEGER.test(token) || Number.isSafeInteger(Number(token))) {
-      return token;
-    }
-    if (!options?.bigint) {
-      throw new RangeError('an integer exceeds Number.MAX_SAFE_INTEGER; read it with { bigint: true }');
-    }
-    return `"${mark}${token}"`;
-  });
+  const marked = json.replace(TOKENS, (token) =>
+    token[0] === '"' || isNumber(token, options) ? token : `"${mark}${token}"`,
+  );
   const revive = (_name: string, item: unknown): unknown =>
-    typeof item === 'string' && item.startsWith(mark) ? BigInt(item.slice(mark.length)) : item;
+    typeof item === 'string' && item.startsWith(mark) ? longNumber(item.slice(mark.length), options) : item;
   return marked === json ? value : JSON.parse(marked, revive);
 }
 
-/** Returns `undefined` for what `JSON.stringify` omits. */
+/** Whether a JSON number is read as a `number`. */
+function isNumber(text: string, options: JsonOptions | undefined): boolean {
+  if (INTEGER.test(text)) {
+    return Number.isSafeInteger(Number(text));
+  }
+  return options?.numbers === 'float' ? Number.isFinite(Number(text)) : survivesAsNumber(text);
+}
+
+function longNumber(text: string, options: JsonOptions | undefined): bigint | Decimal {
+  const isInteger = INTEGER.test(text);
+  if (isInteger && options?.bigint) {
+    return BigInt(text);
+  }
+  if (options?.numbers === 'decimal') {
+    return new Decimal(text);
+  }
+  throw new RangeError(
+    isInteger
+      ? 'an integer exceeds Number.MAX_SAFE_INTEGER; read it with { bigint: true }'
+      : `the number ${text} would be rounded; read it with { numbers: 'decimal' }, or allow that with { numbers: 'float' }`,
+  );
+}
+
+function stringifyDefined(value: unknown, name: string, parents: Set<object>): string {
+  const json = stringify(value, name, parents);
+  if (json === undefined) {
+    throw notJson(value);
+  }
+  return json;
+}
+
+/** Returns `undefined` for `undefined`, which an object omits. */
 function stringify(given: unknown, name: string, parents: Set<object>): string | undefined {
+  if (given instanceof Decimal) {
+    return given.text;
+  }
+  // Their `toJSON` gives an object of numbers, and `null`.
+  if (Buffer.isBuffer(given) || (types.isDate(given) && Number.isNaN(given.getTime()))) {
+    throw notJson(given);
+  }
   const converted = hasToJson(given) ? given.toJSON(name) : given;
   const value: unknown = types.isBoxedPrimitive(converted) ? converted.valueOf() : converted;
   if (typeof value === 'bigint') {
@@ -64,11 +101,11 @@ function stringify(given: unknown, name: string, parents: Set<object>): string |
   if (typeof value === 'number') {
     return stringifyNumber(value);
   }
-  if (typeof value !== 'object' || value === null) {
+  if (value === undefined || value === null || typeof value === 'string' || typeof value === 'boolean') {
     return JSON.stringify(value);
   }
-  if (types.isMap(value) || types.isSet(value) || types.isPromise(value)) {
-    throw wrongType('value', 'a JSON value', value);
+  if (typeof value !== 'object' || !(Array.isArray(value) || isRecord(value))) {
+    throw notJson(value);
   }
   if (parents.has(value)) {
     throw new TypeError('value: a circular structure cannot be written as JSON');
@@ -77,6 +114,19 @@ function stringify(given: unknown, name: string, parents: Set<object>): string |
   const json = Array.isArray(value) ? stringifyArray(value, parents) : stringifyObject(value, parents);
   parents.delete(value);
   return json;
+}
+
+/** Whether an object's properties are its data, unlike those of a `Map`, an `Error` or a class with only private fields. */
+function isRecord(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  // Compared by depth, because each realm has its own `Object.prototype`.
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null;
+  return isPlain || (Object.prototype.toString.call(value) === '[object Object]' && Object.keys(value).length > 0);
+}
+
+function notJson(value: unknown): TypeError {
+  const { message } = wrongType('value', 'a JSON value', value);
+  return new TypeError(`${message}; convert it to a plain object, an array, a string or null`);
 }
 
 function stringifyNumber(value: number): string {
@@ -88,7 +138,7 @@ function stringifyNumber(value: number): string {
 }
 
 function stringifyArray(items: readonly unknown[], parents: Set<object>): string {
-  return `[${Array.from(items, (item, at) => stringify(item, String(at), parents) ?? 'null').join(',')}]`;
+  return `[${Array.from(items, (item, at) => stringifyDefined(item, String(at), parents)).join(',')}]`;
 }
 
 function stringifyObject(object: object, parents: Set<object>): string {

@@ -6,6 +6,10 @@
  * all readers agree.
  */
 
+import * as codecs from './codecs.js';
+import { EXACT, parseJson, stringifyJson } from './json.js';
+import { wrongType } from './options.js';
+
 /** The separator of sets with one member on each line. */
 const LINE = '\n';
 
@@ -27,6 +31,12 @@ export function unionOfLines(values: readonly Buffer[]): Buffer {
 
 /** The union of values that are JSON arrays of strings or numbers, sorted by their JSON. */
 export function unionOfJsonSets(values: readonly Buffer[]): Buffer {
-  const members = values.flatMap((value) => JSON.parse(value.toString()) as unknown[]);
-  return Buffer.from(`[${[...new Set(members.map((member) => JSON.stringify(member)))].sort().join(',')}]`);
+  const members = values.flatMap((value): unknown[] => {
+    const array = parseJson(codecs.text.decode(value), EXACT);
+    if (!Array.isArray(array)) {
+      throw wrongType('unionOfJsonSets', 'JSON arrays', array);
+    }
+    return array;
+  });
+  return Buffer.from(`[${[...new Set(members.map(stringifyJson))].sort().join(',')}]`);
 }

@@ -6,7 +6,7 @@ from asyncio import CancelledError, Future
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, TypeVar
 
-from quorate import _contents, _native, codecs
+from quorate import _contents, _json, _native
 from quorate._native import Stored
 from quorate._types import Data, Duration, Level
 
@@ -155,7 +155,7 @@ class AsyncMap(_AsyncDatatype):
         timeout: Duration | None = None,
     ) -> Stored:
         """Sets a field to a value, which is stored as JSON."""
-        edits = [("put", field, codecs.json.encode(value))]
+        edits = [("put", field, _json.dumps_exactly(value))]
         return await self._edit(edits, ttl, level, timeout)
 
     async def increment(
@@ -195,7 +195,7 @@ class AsyncMap(_AsyncDatatype):
         """Changes several fields atomically: removals first, then puts, then increments. A string is one field."""
         fields = [remove] if isinstance(remove, str | bytes) else remove or ()
         edits: list[tuple[str, Data, object]] = [("remove", field, None) for field in fields]
-        edits += [("put", field, codecs.json.encode(value)) for field, value in dict(put or {}).items()]
+        edits += [("put", field, _json.dumps_exactly(value)) for field, value in dict(put or {}).items()]
         edits += [("increment", field, by) for field, by in dict(increment or {}).items()]
         return await self._edit(edits, ttl, level, timeout)
 
@@ -205,7 +205,7 @@ class AsyncMap(_AsyncDatatype):
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> dict[str, Any]:
-        """Reads all fields. An absent key has none."""
+        """Reads all fields. An absent key has none. A number that a `float` would round is a `Decimal`."""
         return _contents.fields(await self._view(level, timeout))
 
     async def top(

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeAlias, cast
 
-from quorate import _native
+from quorate import _json, _native
 from quorate._native import Found, Scanned
 from quorate._types import T
 from quorate.values import Change, FeedEvent
@@ -46,7 +45,8 @@ def members(texts: Sequence[bytes]) -> frozenset[str]:
 
 def fields(texts: Sequence[bytes]) -> dict[str, Any]:
     """The fields of a map, from names and JSON values in turn."""
-    return {name.decode(): json.loads(value) for name, value in zip(texts[::2], texts[1::2], strict=True)}
+    pairs = zip(texts[::2], texts[1::2], strict=True)
+    return {name.decode(): _json.loads_exactly(value) for name, value in pairs}
 
 
 def change(item: Scanned[T], has_codec: bool) -> Change[T]:

@@ -86,10 +86,12 @@ def load(hint: Any, value: Any, path: str) -> Any:
                 return choice
     elif origin is found and found not in (list, dict):
         return value
-    elif origin is float and found is int:
+    elif origin is float and found in (int, Decimal):
         return float(value)
-    elif origin is timedelta and found in (int, float):
-        return timedelta(seconds=value)
+    elif origin is Decimal and found in (int, float):
+        return Decimal(repr(value))
+    elif origin is timedelta and found in (int, float, Decimal):
+        return timedelta(seconds=float(value))
     elif origin in _STRINGS and found is str:
         return _parsed(_STRINGS[origin][1], value, path)
     elif Enum in getattr(origin, "__mro__", ()):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
-from quorate import _contents, _native, codecs
+from quorate import _contents, _json, _native
 from quorate._native import Stored
 from quorate._types import Data, Duration, Level
 
@@ -145,7 +145,7 @@ class Map(_Datatype):
         timeout: Duration | None = None,
     ) -> Stored:
         """Sets a field to a value, which is stored as JSON."""
-        edits = [("put", field, codecs.json.encode(value))]
+        edits = [("put", field, _json.dumps_exactly(value))]
         return self._edit(edits, ttl, level, timeout)
 
     def increment(
@@ -185,7 +185,7 @@ class Map(_Datatype):
         """Changes several fields atomically: removals first, then puts, then increments. A string is one field."""
         fields = [remove] if isinstance(remove, str | bytes) else remove or ()
         edits: list[tuple[str, Data, object]] = [("remove", field, None) for field in fields]
-        edits += [("put", field, codecs.json.encode(value)) for field, value in dict(put or {}).items()]
+        edits += [("put", field, _json.dumps_exactly(value)) for field, value in dict(put or {}).items()]
         edits += [("increment", field, by) for field, by in dict(increment or {}).items()]
         return self._edit(edits, ttl, level, timeout)
 
@@ -195,7 +195,7 @@ class Map(_Datatype):
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> dict[str, Any]:
-        """Reads all fields. An absent key has none."""
+        """Reads all fields. An absent key has none. A number that a `float` would round is a `Decimal`."""
         return _contents.fields(self._view(level, timeout))
 
     def top(

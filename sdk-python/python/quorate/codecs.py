@@ -7,20 +7,17 @@ without spaces, because concurrent versions with equal bytes count as one value.
 from __future__ import annotations
 
 import dataclasses
-import json as _json
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from typing import Any, Generic, Protocol, TypeVar, get_origin
+from typing import Any, Generic, Literal, Protocol, TypeVar, get_origin
 
-from quorate import _dataclasses, _round_trip
+from quorate import _dataclasses, _json, _round_trip
 from quorate._types import Data
 
 __all__ = ["Codec", "json", "model", "text"]
 
 _T = TypeVar("_T")
-
-_dumps = _json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode
 
 
 class Codec(Protocol[_T]):
@@ -35,12 +32,13 @@ class Codec(Protocol[_T]):
         ...
 
 
-def model(kind: type[_T]) -> Codec[_T]:
+def model(kind: type[_T], *, numbers: Literal["float"] | None = None) -> Codec[_T]:
     """Returns a codec that stores instances of a dataclass, a pydantic model or a msgspec struct as JSON.
 
     Fields are checked against their annotations when they are read. Those of a dataclass may be JSON types, other
     dataclasses, collections, unions, literals, enums, dates and times, `timedelta`, `UUID`, `Decimal` and `bytes`.
-    Unknown fields are ignored and missing ones get their defaults, so old and new code can share a bucket.
+    Missing fields get their defaults. Unknown ones are not read, but `update` keeps them, so old and new code can share
+    a bucket. Reading a number that the model would round raises `DecodeError`, unless `numbers` is `"float"`.
 
     Writing a value that would be read back as a different one raises `TypeError`. JSON does not record classes, so give
     the members of a union with equal fields a `Literal` tag. Lists and tuples count as equal, and a time zone is stored
@@ -52,6 +50,8 @@ def model(kind: type[_T]) -> Codec[_T]:
     >>> model(Product).encode(Product(420))
     '{"price":420}'
     """
+    if numbers not in (None, "float"):
+        raise ValueError(f"numbers: expected 'float', not {numbers!r}; Decimal fields are exact")
     plain: Callable[[Any], object]
     decode: Callable[[bytes], _T]
     origin: Any = get_origin(kind) or kind
@@ -67,7 +67,7 @@ def model(kind: type[_T]) -> Codec[_T]:
         plain = _dataclasses.dump
 
         def load(data: bytes) -> Any:
-            return _dataclasses.load(kind, _loads(data), kind.__name__)
+            return _dataclasses.load(kind, _json.loads_exactly(data), kind.__name__)
 
         decode = load
     else:
@@ -76,7 +76,7 @@ def model(kind: type[_T]) -> Codec[_T]:
     def encode(value: _T) -> str:
         if not isinstance(value, origin):
             raise TypeError(f"value: expected {kind.__name__}, not {type(value).__name__}")
-        encoded = _dumps(plain(value))
+        encoded = _json.dumps(plain(value))
         # An instance may violate its own annotations, and storing it would break every reader.
         try:
             _round_trip.check(value, decode(encoded.encode()), kind.__name__)
@@ -84,7 +84,12 @@ def model(kind: type[_T]) -> Codec[_T]:
             raise TypeError(f"value: it could not be read back, so nothing was sent: {cause}") from cause
         return encoded
 
-    return _Functions(encode, decode)
+    def decode_exactly(data: bytes) -> _T:
+        value = decode(data)
+        _json.check_not_rounded(data, partial(plain, value))
+        return value
+
+    return _Functions(encode, decode if numbers == "float" else decode_exactly)
 
 
 class _Functions(Generic[_T]):
@@ -98,24 +103,18 @@ class _Functions(Generic[_T]):
         return self._decode(data)
 
 
+class _Json(_Functions[Any]):
+    def __init__(self, numbers: _json.Numbers | None = None) -> None:
+        read = _json.reader(numbers)
+        super().__init__(_json.dumps_exactly if numbers == "decimal" else _json.dumps, lambda data: read(data.decode()))
+
+    def __call__(self, *, numbers: _json.Numbers | None = None) -> Codec[Any]:
+        """Returns a JSON codec that reads every number with a fraction or an exponent as a `Decimal` or a `float`."""
+        return _Json(numbers)
+
+
 def _is_dataclass(kind: object) -> bool:
     return isinstance(kind, type) and dataclasses.is_dataclass(kind)
-
-
-def _loads(data: bytes) -> Any:
-    return _json.loads(data.decode())
-
-
-def _canonical(value: object) -> str:
-    # The standard encoder sorts names before it converts them to strings, so a first pass converts them.
-    return _dumps(_json.loads(_json.dumps(value, allow_nan=False), object_pairs_hook=_unique))
-
-
-def _unique(members: list[tuple[str, object]]) -> dict[str, object]:
-    unique = dict(members)
-    if len(unique) < len(members):
-        raise ValueError("value: two keys of a dict have the same name in JSON, as 1 and '1' do")
-    return unique
 
 
 def _checked_text(value: object) -> str:
@@ -127,5 +126,9 @@ def _checked_text(value: object) -> str:
 text: Codec[str] = _Functions[str](_checked_text, bytes.decode)
 """Stores `str` as UTF-8."""
 
-json: Codec[Any] = _Functions[Any](_canonical, _loads)
-"""Stores anything that the standard `json` module accepts, except NaN and infinities. Keys become strings."""
+json: _Json = _Json()
+"""Stores dicts with `str` keys, lists, tuples (as lists), strings, finite numbers, booleans and `None`.
+
+Reading a number that a `float` would round raises `DecodeError`. `json(numbers="decimal")` reads and writes `Decimal`s,
+and `json(numbers="float")` rounds.
+"""

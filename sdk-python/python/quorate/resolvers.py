@@ -7,9 +7,10 @@ pure function of its input, so that all readers agree.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import cast
+
+from quorate import _json
 
 __all__ = ["last_written", "union_of_json_sets", "union_of_lines"]
 
@@ -43,6 +44,10 @@ def union_of_json_sets(values: Sequence[bytes]) -> bytes:
     >>> union_of_json_sets([b'["milk"]', b'["bread", "milk"]'])
     b'["bread","milk"]'
     """
-    encode: Callable[[object], str] = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
-    members = {encode(member) for value in values for member in cast("list[object]", json.loads(value))}
+    members: set[str] = set()
+    for value in values:
+        array = _json.loads_exactly(value)
+        if not isinstance(array, list):
+            raise TypeError(f"union_of_json_sets: expected JSON arrays, not {type(array).__name__}")
+        members.update(map(_json.dumps_exactly, cast("list[object]", array)))
     return f"[{','.join(sorted(members))}]".encode()

@@ -1,0 +1,149 @@
+"""JSON as all Quorate clients write it: sorted names and no spaces, so that equal values are equal bytes.
+
+Unlike the standard module, these functions fail where data would be changed.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import secrets
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from typing import Any, Literal, TypeAlias
+
+__all__ = ["Numbers", "check_not_rounded", "dumps", "dumps_exactly", "loads_exactly", "reader"]
+
+Numbers: TypeAlias = Literal["decimal", "float"]
+"""How to read the numbers that have a fraction or an exponent."""
+
+# Every number that a float rounds has 16 digits, or an exponent of three.
+_MAY_BE_LONG = re.compile(rb"[\d.]{16}|[eE][+-]?\d{3}")
+
+# The standard encoder cannot write a number from its digits, so a `Decimal` passes through it as a marked string.
+_MARK = secrets.token_hex(16)
+
+
+def dumps(value: object) -> str:
+    """Refuses a `Decimal`, which would be read back as a `float`."""
+    _check_names(value)
+    return _encode(value)
+
+
+def dumps_exactly(value: object) -> str:
+    """Writes a `Decimal` as a number."""
+    _check_names(value)
+    return _encode_marked(value).replace(f'"{_MARK}', "").replace(f'{_MARK}"', "")
+
+
+def reader(numbers: Numbers | None) -> Callable[[str], Any]:
+    """Returns a parser. By default, it reads floats and raises `ValueError` for a number that would lose digits."""
+    parsers: dict[object, Callable[[str], object]] = {None: _exact_float, "decimal": Decimal, "float": _finite_float}
+    if numbers not in parsers:
+        raise ValueError(f"numbers: expected 'decimal' or 'float', not {numbers!r}")
+    return json.JSONDecoder(parse_float=parsers[numbers]).decode
+
+
+def loads_exactly(data: bytes) -> Any:
+    """Reads a number as a `Decimal` if a `float` would lose digits."""
+    return _decode_exactly(data.decode())
+
+
+def check_not_rounded(data: bytes, read: Callable[[], object]) -> None:
+    """Raises `ValueError` if a long number of `data` is rounded in `read()`, the JSON form of a decoded model."""
+    if not _MAY_BE_LONG.search(data):
+        return
+    stored = list(_scalars(loads_exactly(data)))
+    long = [item for item in stored if isinstance(item, Decimal | int) and _rounded(item) != item]
+    if not long:
+        return
+    found = list(_scalars(read()))
+    floats = {item for item in found if isinstance(item, float)}
+    # Pydantic may read a `Decimal` by way of a float.
+    texts = {item for item in found if isinstance(item, str)}.difference(stored)
+    for number in long:
+        rounded = _rounded(number)
+        if float(rounded) in floats or str(rounded) in texts:
+            raise ValueError(
+                f"the model would round the number {number}; read it with a Decimal field of a dataclass or a msgspec "
+                "struct, or allow rounding with codecs.model(..., numbers='float')"
+            )
+
+
+def _rounded(number: Decimal | int | str) -> Decimal:
+    """The number that is written after a `float` has held this one."""
+    return Decimal(repr(float(Decimal(number))))
+
+
+def _float_or_decimal(text: str) -> float | Decimal:
+    number = float(text)
+    return number if repr(number) == text or _rounded(text) == Decimal(text) else Decimal(text)
+
+
+def _exact_float(text: str) -> float:
+    number = _float_or_decimal(text)
+    if isinstance(number, Decimal):
+        raise ValueError(
+            f"a float would round the number {text}; read it with codecs.json(numbers='decimal'), or allow rounding "
+            "with codecs.json(numbers='float')"
+        )
+    return number
+
+
+def _finite_float(text: str) -> float:
+    number = float(text)
+    if math.isinf(number):
+        raise ValueError(f"the number {text} is too large for a float; read it with codecs.json(numbers='decimal')")
+    return number
+
+
+def _scalars(value: Any) -> Iterator[object]:
+    kind: type = value.__class__
+    if issubclass(kind, dict | list | tuple):
+        for item in value.values() if issubclass(kind, dict) else value:
+            yield from _scalars(item)
+    else:
+        yield value
+
+
+def _check_names(value: Any) -> None:
+    """The standard encoder would turn the keys 1, `True` and `None` into strings."""
+    pending, seen = [value], set[int]()
+    while pending:
+        item = pending.pop()
+        kind: type = item.__class__
+        if not issubclass(kind, (dict, list, tuple)) or id(item) in seen:
+            continue
+        seen.add(id(item))
+        if issubclass(kind, dict):
+            for name in item:
+                if not isinstance(name, str):
+                    raise TypeError(f"value: the key {name!r} would be read back as a string; pass str(key)")
+            pending.extend(item.values())
+        else:
+            pending.extend(item)
+
+
+def _refuse(value: object) -> str:
+    if isinstance(value, Decimal):
+        raise TypeError("value: a Decimal would be read back as a float; use codecs.json(numbers='decimal')")
+    raise TypeError(f"value: {type(value).__name__} is not a JSON type; convert it, or use codecs.model")
+
+
+def _marked(value: object) -> str:
+    if not isinstance(value, Decimal):
+        return _refuse(value)
+    if not value.is_finite():
+        raise ValueError(f"value: JSON has no number {value}")
+    return f"{_MARK}{value}{_MARK}"
+
+
+def _encoder(default: Callable[[object], str]) -> Callable[[object], str]:
+    return json.JSONEncoder(
+        ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"), default=default
+    ).encode
+
+
+_encode, _encode_marked = _encoder(_refuse), _encoder(_marked)
+_decode_exactly = json.JSONDecoder(parse_float=_float_or_decimal).decode
