@@ -59,6 +59,8 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   # to the timeout of an attempt. A node that reports a distance supports `ExecuteRequest.unrouted`.
   wallMs @9 :UInt64;
   # The node's time in milliseconds since 1970; 0 before release 0.3.0.
+  timeAgreed @10 :Bool;
+  # `wallMs` goes back to a majority of the nodes' clocks. Always false up to release 0.4.0.
 }
 
 enum Level @0xe9c81d30b6f2a745 {

@@ -5,8 +5,12 @@
 //! therefore advance with the monotonic clock, and a step of the system clock does not move them. Peers report their
 //! system clocks, never corrected times: those would create a feedback loop, and the cluster would ignore NTP forever.
 //!
-//! Three cases remain unprotected: a ring of one or two nodes, a node that has not reached two peers since it started,
-//! and a resumed virtual machine, whose monotonic clock was also stopped, until it detects the pause.
+//! A node that starts may reach only one peer, whose clock differs. That is a *tie*. If the peer's cluster time was
+//! agreed before, the node borrows it. Otherwise the time is *disputed*: the node uses the earlier of the two clocks, so
+//! that nothing expires early, and its driver refuses what the later one would decide differently.
+//!
+//! Three cases remain unprotected: a ring of one or two nodes, a node that has reached no peer since it started, and a
+//! resumed virtual machine, whose monotonic clock was also stopped, until it detects the pause.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -64,6 +68,10 @@ pub struct ClusterTime {
     /// The origins of discarded samples, until their peers reply again.
     discarded: BTreeMap<NodeId, i64>,
     unreachable: BTreeSet<NodeId>,
+    /// Whether two clocks have agreed, or three were compared, since the start.
+    has_majority: bool,
+    /// In a tie: the origin of the peer's agreed time.
+    borrowed: Option<i64>,
     /// Since when the time has been unconfirmed. Earlier samples may predate a pause of the monotonic clock.
     doubted_since: Option<Tick>,
     /// The peer and arrival time of the latest sample, if that sample disagreed with the cluster time.
@@ -118,6 +126,8 @@ impl ClusterTime {
             samples: BTreeMap::new(),
             discarded: BTreeMap::new(),
             unreachable: BTreeSet::new(),
+            has_majority: false,
+            borrowed: None,
             doubted_since: Some(now.tick),
             dissent: None,
             valid_since: now.tick,
@@ -130,12 +140,25 @@ impl ClusterTime {
     }
 
     pub fn base(&self) -> TimeBase {
-        self.base
+        let Some(peer_origin) = self.tie() else { return self.base };
+        let origin = self.borrowed.unwrap_or(peer_origin.min(self.system_origin));
+        // The peer's time may itself be off by the tolerance.
+        TimeBase { origin, tolerance_ms: TOLERANCE_MS / 2 }
     }
 
-    /// Whether the median has replaced the system clock.
+    /// Whether the time of other nodes has replaced the system clock.
     pub fn is_corrected(&self) -> bool {
-        self.base.corrects(self.system_origin)
+        self.base().corrects(self.system_origin)
+    }
+
+    /// Whether the time goes back to a majority of clocks, so that a peer may borrow it.
+    pub fn is_agreed(&self) -> bool {
+        self.has_majority || self.borrowed.is_some()
+    }
+
+    /// While the time is disputed: by how much the later clock is ahead of the one in use.
+    pub fn dispute_ms(&self) -> Option<u64> {
+        self.tie().filter(|_| self.borrowed.is_none()).map(|peer_origin| peer_origin.abs_diff(self.system_origin))
     }
 
     /// How far the system clock is ahead of the median or, if only one peer's clock is known, of that.
@@ -146,7 +169,7 @@ impl ClusterTime {
 
     /// Whether peers have confirmed the time since it was last in doubt, or are too few to do so.
     pub fn is_confirmed(&self) -> bool {
-        self.doubted_since.is_none() || !self.can_be_outvoted()
+        self.doubted_since.is_none() && self.tie().is_none() || !self.can_be_outvoted()
     }
 
     /// If operations must wait for samples: until when at most. Call [`Self::observe`] first.
@@ -197,10 +220,7 @@ impl ClusterTime {
         }
         self.unreachable.remove(&peer);
         self.next_sample = now.tick.after(SAMPLE_INTERVAL_MS);
-        // The peer read its clock at some point of the round trip. Assuming the one that fits best keeps a delay from
-        // passing for an offset.
-        let origin_at = |tick| Reading { tick, system_ms: peer_ms }.origin();
-        let origin = self.base.origin.min(origin_at(sent)).max(origin_at(now.tick));
+        let origin = nearest_origin(self.base.origin, peer_ms, sent, now.tick);
         let previous = self.samples.insert(peer, Sample { origin, sent });
         // If a discarded sample counted as new when it returns, the end of each wait could start the next.
         let last_origin = self.discarded.remove(&peer).or(previous.map(|sample| sample.origin));
@@ -229,6 +249,14 @@ impl ClusterTime {
             }
         }
         self.take_median();
+    }
+
+    /// The reply that gave a [`Self::sample`] also had the peer's cluster time, which [`Self::is_agreed`] there.
+    pub fn offer_agreed(&mut self, now: Reading, peer: NodeId, sent: Tick, agreed_ms: u64) {
+        if self.tie().is_some() && self.samples.get(&peer).is_some_and(|sample| sample.sent == sent) {
+            let assumed = self.borrowed.unwrap_or(self.system_origin);
+            self.borrowed = Some(nearest_origin(assumed, agreed_ms, sent, now.tick));
+        }
     }
 
     /// A peer can't be reached, or runs a release that reports no time. Nothing waits if that holds for all.
@@ -269,10 +297,19 @@ impl ClusterTime {
         self.peers.len() >= 2
     }
 
+    /// In a tie: the origin of the only peer's clock.
+    fn tie(&self) -> Option<i64> {
+        self.samples.values().next().filter(|_| self.can_be_outvoted() && !self.has_majority).map(|it| it.origin)
+    }
+
     fn take_median(&mut self) {
         if !self.can_be_outvoted() || self.samples.is_empty() {
             self.base = TimeBase { origin: self.system_origin, ..TimeBase::SYSTEM };
+            (self.has_majority, self.borrowed) = (false, None);
             return;
+        }
+        if self.samples.len() > 1 || self.samples.values().any(|sample| agree(sample.origin, self.system_origin)) {
+            (self.has_majority, self.borrowed) = (true, None);
         }
         let mut samples: Vec<&Sample> = self.samples.values().collect();
         samples.sort_by_key(|sample| Reverse(sample.sent));
@@ -283,7 +320,7 @@ impl ClusterTime {
         let origin = self.base.origin.clamp(origins[(origins.len() - 1) / 2], origins[origins.len() / 2]);
         self.base = TimeBase { origin, tolerance_ms: self.base.tolerance_ms.min(TOLERANCE_MS) };
         // Hysteresis: a clock at the edge of the tolerance would make the time jump back and forth.
-        self.base.tolerance_ms = if self.is_corrected() { TOLERANCE_MS / 2 } else { TOLERANCE_MS };
+        self.base.tolerance_ms = if self.base.corrects(self.system_origin) { TOLERANCE_MS / 2 } else { TOLERANCE_MS };
     }
 }
 
@@ -296,6 +333,13 @@ pub fn is_suspicious(their_ms: u64, wall_ms: u64) -> bool {
 pub fn sent_ms(command: &Command, budget_ms: u64) -> u64 {
     let stamp = command.action.op_id().filter(|op_id| op_id.is_stamped()).map(|op_id| op_id.sequence);
     hlc::wall_ms_of(stamp.unwrap_or(command.attempt.limit)).saturating_sub(budget_ms)
+}
+
+/// The origin of a peer's clock that showed `peer_ms` at some point of a round trip. Assuming the point that best fits
+/// the `assumed` origin keeps a delay from passing for an offset.
+fn nearest_origin(assumed: i64, peer_ms: u64, sent: Tick, received: Tick) -> i64 {
+    let origin_at = |tick| Reading { tick, system_ms: peer_ms }.origin();
+    assumed.min(origin_at(sent)).max(origin_at(received))
 }
 
 fn agree(one: i64, other: i64) -> bool {

@@ -53,6 +53,8 @@ impl<'d> Arrival<'d> {
             distance_ms: self.driver.distance_ms(),
             region_term: self.driver.node.membership.regions.term(),
             is_region_closed: self.driver.node.membership.regions.is_closed(),
+            // First, so that the time is not from before the agreement.
+            is_time_agreed: self.driver.node.membership.clock.is_agreed(),
             wall_ms: crate::process::clock::wall_ms(),
             ..ReplyHeader::default()
         }

@@ -45,12 +45,95 @@ impl Node {
         self.time.sample(self.now, NodeId(peer), self.now.tick, self.true_ms.saturating_add_signed(error));
     }
 
-    /// The error of the time that an operation gets; `None` if it must wait.
+    /// Pings a node that has the number `peer`, and lets the same time pass there.
+    fn ping_node(&mut self, peer: u128, other: &mut Self) {
+        let true_ms = self.true_ms.max(other.true_ms) + 1;
+        self.pass(true_ms - self.true_ms);
+        other.pass(true_ms - other.true_ms);
+        other.time.observe(other.now);
+        self.time.sample(self.now, NodeId(peer), self.now.tick, other.now.system_ms);
+        if other.time.is_agreed() {
+            self.time.offer_agreed(self.now, NodeId(peer), self.now.tick, other.time.base().wall_ms(other.now));
+        }
+    }
+
+    /// The error of the time that an operation gets; `None` if it must wait, or if the time is disputed.
     fn error(&mut self) -> Option<i64> {
         self.time.observe(self.now);
         let error = self.time.base().wall_ms(self.now) as i64 - self.true_ms as i64;
-        self.time.waits_until(self.now.tick).is_none().then_some(error)
+        (self.time.waits_until(self.now.tick).is_none() && self.time.dispute_ms().is_none()).then_some(error)
     }
+}
+
+/// Lets two nodes of three compare their clocks until their waits have ended.
+fn meet(one: &mut Node, other: &mut Node) {
+    for _ in 0..3 {
+        one.ping_node(1, other);
+        other.ping_node(1, one);
+        one.pass(WAIT_MS);
+    }
+    one.ping_node(1, other);
+}
+
+#[test]
+fn a_node_that_reaches_one_peer_borrows_its_agreed_time() {
+    for (own_error, peer_error) in [(HOUR, 0), (-HOUR, 0), (501, 0), (0, HOUR), (0, -HOUR)] {
+        let (mut node, mut peer) = (Node::start(2, own_error), Node::healthy(2));
+        peer.set_clock(peer_error);
+        meet(&mut node, &mut peer);
+        assert_eq!((node.error(), peer.error()), (Some(0), Some(0)));
+
+        let mut restarted = Node::start(2, peer_error);
+        meet(&mut restarted, &mut node);
+        assert_eq!((node.error(), restarted.error()), (Some(0), Some(0)), "a borrowed time is passed on");
+    }
+}
+
+#[test]
+fn a_node_keeps_an_agreed_time_when_its_only_peer_restarts_with_a_wrong_clock() {
+    for error in [HOUR, -HOUR] {
+        let mut node = Node::start(2, 0);
+        meet(&mut node, &mut Node::start(2, 0));
+        let mut restarted = Node::start(2, error);
+        meet(&mut restarted, &mut node);
+        assert_eq!((node.error(), restarted.error()), (Some(0), Some(0)));
+    }
+}
+
+#[test]
+fn two_nodes_that_start_with_different_clocks_expire_nothing_early() {
+    for error in [HOUR, -HOUR] {
+        let (mut wrong, mut right) = (Node::start(2, error), Node::start(2, 0));
+        meet(&mut wrong, &mut right);
+        for node in [&wrong, &right] {
+            assert_eq!(node.time.base().wall_ms(node.now), node.true_ms.saturating_add_signed(error.min(0)));
+            assert_eq!(node.time.dispute_ms(), Some(HOUR as u64));
+            assert!(!node.time.is_agreed() && !node.time.is_confirmed());
+        }
+        right.ping(2, 0);
+        wrong.ping_node(1, &mut right);
+        assert_eq!((wrong.error(), right.error()), (Some(0), Some(0)), "one of them has reached the third node");
+    }
+}
+
+#[test]
+fn correcting_a_clock_ends_a_dispute() {
+    let (mut wrong, mut right) = (Node::start(2, HOUR), Node::start(2, 0));
+    meet(&mut wrong, &mut right);
+    wrong.set_clock(0);
+    meet(&mut wrong, &mut right);
+    assert_eq!((wrong.error(), right.error()), (Some(0), Some(0)));
+}
+
+#[test]
+fn a_majority_replaces_a_borrowed_time() {
+    let (mut node, mut resumed) = (Node::start(2, 0), Node::healthy(2));
+    resumed.true_ms += HOUR as u64;
+    node.ping_node(1, &mut resumed);
+    assert_eq!(node.error(), None, "the second peer gets time to answer");
+    node.ping(2, 0);
+    node.ping_node(1, &mut resumed);
+    assert_eq!(node.error(), Some(0));
 }
 
 #[test]
@@ -177,7 +260,7 @@ fn small_rings_and_isolated_nodes_use_the_system_clock() {
     assert_eq!(node.error(), None, "the second peer may be about to start");
     node.pass(WAIT_MS);
     node.ping(1, 0);
-    assert_eq!(node.error(), Some(HOUR), "it waits only once");
+    assert_eq!(node.time.waits_until(node.now.tick), None, "it waits only once");
 }
 
 #[test]

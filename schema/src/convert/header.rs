@@ -44,6 +44,8 @@ pub struct ReplyHeader {
     pub is_region_closed: bool,
     /// The node's time in milliseconds since 1970; 0 before release 0.3.0.
     pub wall_ms: u64,
+    /// Whether that time goes back to a majority of the nodes' clocks.
+    pub is_time_agreed: bool,
 }
 
 impl RequestHeader {
@@ -78,6 +80,7 @@ impl ReplyHeader {
         header.set_paced_ms(self.paced_ms);
         header.set_distance_ms(self.distance_ms);
         header.set_wall_ms(self.wall_ms);
+        header.set_time_agreed(self.is_time_agreed);
         header.set_region_term(self.region_term);
         header.set_region_closed(self.is_region_closed);
     }
@@ -95,6 +98,7 @@ impl ReplyHeader {
             paced_ms: header.get_paced_ms(),
             distance_ms: header.get_distance_ms(),
             wall_ms: header.get_wall_ms(),
+            is_time_agreed: header.get_time_agreed(),
             region_term: header.get_region_term(),
             is_region_closed: header.get_region_closed(),
         }

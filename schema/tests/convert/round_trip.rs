@@ -299,7 +299,7 @@ proptest! {
         let mut wire: schema::common_capnp::request_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(RequestHeader::decode(Ok(wire.into_reader())), Ok(header));
-        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99, wall_ms: epoch / 2 };
+        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99, wall_ms: epoch / 2, is_time_agreed: load % 2 == 0 };
         let mut wire: schema::common_capnp::reply_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(ReplyHeader::decode(Ok(wire.into_reader())), header);
@@ -318,7 +318,7 @@ proptest! {
         results in vec(reply(), 0..20),
     ) {
         let mut message = message();
-        let query = Query { bucket, group: group.into(), start, end, reverse, limit, by_score, detail, skip: limit - 1 };
+        let query = Query { bucket, group: group.into(), start, end, reverse, limit, by_score, detail, skip: limit - 1, ..Query::default() };
         let mut wire: kv_capnp::list_request::Builder<'_> = message.init_root();
         convert::encode_list_query(wire.reborrow(), &query);
         prop_assert_eq!(convert::decode_list_query(wire.reborrow_as_reader()), Ok(query));

@@ -5,7 +5,7 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicI64, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -13,8 +13,10 @@ use std::{
 use dynamo::{
     cluster_time::{ClusterTime, Reading, is_suspicious},
     ident::NodeId,
+    operation::{ErrorCode, Failure},
     tick::Tick,
 };
+use schema::convert::ReplyHeader;
 use store::{Store, wall_clock};
 use tokio::{sync::Notify, time::timeout};
 
@@ -29,6 +31,9 @@ pub struct ClusterClock {
     /// The last known offset of the system clock from the monotonic clock, or [`WAITING`]. It lets requests detect a
     /// clock jump without taking the lock.
     system_origin: AtomicI64,
+    is_agreed: AtomicBool,
+    /// 0 unless the time is disputed.
+    dispute_ms: AtomicU64,
     wait_ended: Notify,
     samples_due: Notify,
 }
@@ -39,6 +44,8 @@ impl ClusterClock {
             time: Mutex::new(ClusterTime::new(read_together(), peers(known))),
             store,
             system_origin: AtomicI64::new(WAITING),
+            is_agreed: AtomicBool::new(false),
+            dispute_ms: AtomicU64::new(0),
             wait_ended: Notify::new(),
             samples_due: Notify::new(),
         }
@@ -72,6 +79,21 @@ impl ClusterClock {
         self.wait().is_none()
     }
 
+    /// See [`ClusterTime::is_agreed`].
+    pub(crate) fn is_agreed(&self) -> bool {
+        self.is_agreed.load(SeqCst)
+    }
+
+    /// See [`ClusterTime::dispute_ms`].
+    pub(crate) fn dispute_ms(&self) -> Option<u64> {
+        Some(self.dispute_ms.load(SeqCst)).filter(|ms| *ms > 0)
+    }
+
+    /// Refuses a request whose result may depend on the time, while that is disputed.
+    pub(crate) fn check_undisputed(&self) -> Result<(), Failure> {
+        self.dispute_ms().map_or(Ok(()), |dispute_ms| Err(disputed(dispute_ms)))
+    }
+
     /// Compares a time in a message with this node's.
     pub(crate) fn compare(&self, their_ms: u64) {
         if their_ms > 0 && is_suspicious(their_ms, wall_clock::wall_ms()) {
@@ -85,6 +107,13 @@ impl ClusterClock {
         match [system_ms, wall_ms].into_iter().find(|ms| *ms > 0) {
             Some(peer_ms) => self.update(|time, now| time.sample(now, peer, sent, peer_ms)),
             None => self.note_unreachable(peer),
+        }
+    }
+
+    /// Takes the cluster time in the reply that gave a [`Self::sample`].
+    pub fn offer_agreed(&self, peer: NodeId, sent: Tick, header: &ReplyHeader) {
+        if header.is_time_agreed {
+            self.update(|time, now| time.offer_agreed(now, peer, sent, header.wall_ms));
         }
     }
 
@@ -106,16 +135,28 @@ impl ClusterClock {
 
     fn update<T>(&self, change: impl FnOnce(&mut ClusterTime, Reading) -> T) -> T {
         let (mut time, now) = (self.lock(), read_together());
-        let (was_corrected, next_sample) = (time.is_corrected(), time.next_sample());
+        let (was_corrected, next_sample) = (is_outvoted(&time), time.next_sample());
         time.observe(now);
         let result = change(&mut time, now);
 
         wall_clock::set_base(time.base());
-        if time.is_confirmed() {
+        self.is_agreed.store(time.is_agreed(), SeqCst);
+        let waits = time.waits_until(now.tick).is_some();
+        if time.is_confirmed() || time.is_agreed() && !waits {
             wall_clock::set_trusted(true);
             self.store.recent_writes().correct_start();
         }
-        let waits = time.waits_until(now.tick).is_some();
+        // Most ties are broken during the wait.
+        let dispute_ms = time.dispute_ms().filter(|_| !waits);
+        match (self.dispute_ms.swap(dispute_ms.unwrap_or(0), SeqCst), dispute_ms) {
+            (0, Some(dispute_ms)) => tracing::error!(
+                offset_seconds = dispute_ms as f64 / 1e3,
+                "this node reaches only one peer, and their system clocks differ. Requests that depend on the time are \
+                 refused until you synchronize the clocks with NTP, or start another node"
+            ),
+            (1.., None) if !waits => tracing::info!("the time is no longer disputed"),
+            _ => {}
+        }
         let has_waited = self.system_origin.swap(if waits { WAITING } else { now.origin() }, SeqCst) == WAITING;
         if has_waited && !waits {
             self.wait_ended.notify_waiters();
@@ -123,7 +164,7 @@ impl ClusterClock {
         if time.next_sample() < next_sample {
             self.samples_due.notify_one();
         }
-        match (was_corrected, time.is_corrected()) {
+        match (was_corrected, is_outvoted(&time)) {
             (false, true) => tracing::warn!(
                 offset_seconds = time.offset_ms() as f64 / 1e3,
                 "the system clock differs from those of the other nodes, so their median is used. Synchronize it with NTP"
@@ -151,6 +192,20 @@ impl Membership {
             let _ = timeout(Duration::from_millis(pause_ms), self.clock.samples_due.notified()).await;
         }
     }
+}
+
+/// The refusal of a request whose result depends on which of two clocks is right.
+pub(crate) fn disputed(dispute_ms: u64) -> Failure {
+    let message = format!(
+        "this node reaches only one peer, and their clocks differ by {:.1} s, so it can't set a TTL or tell what has \
+         expired; nothing was done. Synchronize the clocks with NTP, or start another node",
+        dispute_ms as f64 / 1e3
+    );
+    Failure::with_message(ErrorCode::Unavailable, message)
+}
+
+fn is_outvoted(time: &ClusterTime) -> bool {
+    time.is_corrected() && time.is_agreed()
 }
 
 /// Pings peers in rotation. Partners come first, because their connections are open.

@@ -51,6 +51,7 @@ pub(super) async fn owner_list(
 ) -> Result<OwnerList, Failure> {
     let (deadline, any) = (driver.deadline(header.budget_ms), query.any_address().store_key);
     check_owner_of(driver, header.epoch, &any)?;
+    driver.node.membership.clock.check_undisputed()?;
     let mut list = match query.by_score {
         true => by_score(driver, query, &any, deadline, index_wait).await?,
         false if query.skip > 0 && is_settled(driver, &any) => skip(driver, query, deadline).await?,

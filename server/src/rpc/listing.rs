@@ -16,6 +16,7 @@ use crate::{process::clock::wall_ms, range_reads::FOR_CLIENTS, worker::Driver};
 /// A page of a scan. It covers at most one chunk of the store, however few of its keys match.
 pub(super) async fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
     let check = || {
+        driver.node.membership.clock.check_undisputed()?;
         let known = driver.ring_snapshot();
         let is_complete = |partition| driver.node.membership.is_complete(&known, partition);
         listing::check_scan(&known, epoch, scan, is_complete).map(|after| (after, known.layout().partition_bits))

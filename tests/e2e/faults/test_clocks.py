@@ -14,7 +14,7 @@ import pytest
 from cluster import WAIT_SECONDS, Cluster, FakeClock, Node, binary
 from region_clusters import Region, Regions, wait_for
 
-from quorate import Bucket, ConflictError
+from quorate import Bucket, ConflictError, QuorateError
 
 MINUTE, HOUR, YEAR = 60, 3_600, 365 * 86_400
 TOLERANCE_SECONDS = 2
@@ -315,6 +315,75 @@ def test_a_wrong_clock_stays_harmless_when_another_node_is_down(ring: Region, of
     assert_keeps_time(ring)
     inject(ring, "step", -offset)
     time.sleep(PAUSE_SECONDS)
+    assert_keeps_time(ring)
+
+
+def restart(node: Node, offset: int) -> None:
+    node.kill()
+    node.clock.offset = offset
+    node.start()
+
+
+def test_a_node_that_restarts_with_a_wrong_clock_borrows_the_time_of_its_only_peer(ring: Region) -> None:
+    wrong, right, down = ring.nodes
+    key, lock = key_per_node(ring, "plain")[0], key_per_node(ring, "strong")[0]
+    ring.db.bucket("plain").put(key, "fresh", ttl=TTL_SECONDS, level="all")
+    ring.db.bucket("strong").lock(lock, ttl=TTL_SECONDS)
+    down.kill()
+    # The last restart has the right clock, and finds only the node with the wrong one.
+    for node, offset in [(wrong, HOUR), (wrong, -HOUR), (right, 0)]:
+        restart(node, offset)
+        for each in (wrong, right):
+            each.wait_for_peers(1)
+            assert each.fetch(f"/v1/buckets/plain/keys/{key}?level=quorum&timeout=30s") == "fresh"
+        ring.db = ring.connect()
+        with pytest.raises(ConflictError):
+            ring.db.bucket("strong").lock(lock, ttl=TTL_SECONDS)
+        assert_keeps_time(ring)
+
+
+@pytest.mark.parametrize("offset", [HOUR, -HOUR])
+def test_two_nodes_that_start_with_different_clocks_serve_only_what_both_decide_alike(ring: Region, offset: int) -> None:
+    wrong, right, down = ring.nodes
+    plain = ring.db.bucket("plain", level="all")
+    plain.put("lasting", "value", ttl=YEAR)
+    plain.put("in doubt", "value", ttl=TTL_SECONDS if offset > 0 else 0.001)
+    plain.set("expiring").add("tea", ttl=TTL_SECONDS if offset > 0 else 0.001)
+    ring.kill()
+    restart(wrong, offset)
+    restart(right, 0)
+    for node in (wrong, right):
+        node.wait_for_log("reaches only one peer")
+
+    db = ring.connect()
+    plain, strong = db.bucket("plain"), db.bucket("strong")
+    assert plain.get_value("lasting") == b"value"
+    for bucket in (plain, db.bucket("lww"), strong):
+        for key in key_per_node(ring, bucket.name):
+            bucket.put(key, "old")
+            bucket.put(key, "new")
+            assert bucket.get_value(key) == b"new"
+            bucket.delete(key)
+            assert bucket.get_value(key) is None
+    plain.set("cart").add("milk")
+    assert strong.increment("number") == 1
+
+    hasty = ring.connect(timeout=1, attempt_timeout=1)
+    for call in (
+        lambda: hasty.bucket("plain").get("in doubt"),
+        lambda: hasty.bucket("plain").set("expiring").add("milk"),
+        lambda: hasty.bucket("plain").put("session", "value", ttl=TTL_SECONDS),
+        lambda: hasty.bucket("strong").lock("lock", ttl=TTL_SECONDS),
+        lambda: list(hasty.bucket("plain").scan()),
+    ):
+        with pytest.raises(QuorateError, match="clocks differ"):
+            call()
+
+    down.start()
+    for node in (wrong, right):
+        node.wait_for_log("no longer disputed")
+    ring.db = ring.connect()
+    assert ring.db.bucket("plain").exists("in doubt") == (offset > 0)
     assert_keeps_time(ring)
 
 

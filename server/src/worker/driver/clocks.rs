@@ -1,15 +1,18 @@
-//! Delays operations while this node is unsure of the time, and is comparing its clock with those of its peers.
+//! Delays operations while this node is unsure of the time, and is comparing its clock with those of its peers. While
+//! the time is disputed ([`dynamo::cluster_time`]), executes only those whose results are the same by both clocks.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Instant};
 
 use dynamo::{
     cluster_time,
     command::Command,
-    operation::{ErrorCode, Failure},
+    hlc,
+    operation::{Action, Consistency, ErrorCode, Failure, Operation, Outcome, Reply},
 };
 use tokio::{task::spawn_local, time::timeout_at};
 
-use super::{CallOptions, Driver, PendingCallId};
+use super::{CallOptions, Client, Driver, PendingCallId, Results};
+use crate::{membership::cluster_clock::disputed, process::clock::wall_ms};
 
 impl Driver {
     /// Returns true if the node trusts its clock, so that a call can start now. First compares the clock with the
@@ -18,7 +21,7 @@ impl Driver {
         let clock = &self.node.membership.clock;
         let sent_ms = operations.iter().flatten().map(|command| cluster_time::sent_ms(command, budget_ms)).max();
         clock.compare(sent_ms.unwrap_or(0));
-        clock.is_settled()
+        clock.is_settled() && clock.dispute_ms().is_none()
     }
 
     /// Starts a call once the clock comparison has finished, or rejects it at its deadline.
@@ -30,12 +33,88 @@ impl Driver {
     ) {
         let (driver, deadline) = (Rc::clone(self), self.node.clock.instant_of(terms.deadline));
         spawn_local(async move {
-            if timeout_at(deadline.into(), driver.node.membership.clock.settled()).await.is_ok() {
-                return driver.start_in_parts(call, operations, terms);
+            let clock = &driver.node.membership.clock;
+            if timeout_at(deadline.into(), clock.settled()).await.is_ok() {
+                let Some(dispute_ms) = clock.dispute_ms() else {
+                    return driver.start_in_parts(call, operations, terms);
+                };
+                let replies = driver.execute_in_dispute(operations, terms, dispute_ms).await;
+                return driver.advance(|_, state, _| {
+                    replies.into_iter().enumerate().for_each(|(at, reply)| driver.reply(state, call.ticket(at), reply));
+                });
             }
             let message = "this node is comparing its clock with those of its peers; nothing was done. Try again";
             let refuse = |_| Err(Failure::new(ErrorCode::Unavailable, message));
             driver.start(call, 0, operations.into_iter().map(|operation| operation.and_then(refuse)), terms);
         });
+    }
+
+    /// Refuses writes that set a TTL. A write that depends on its key's value is refused if a get of the key is.
+    async fn execute_in_dispute(
+        self: &Rc<Self>,
+        mut operations: Vec<Result<Command, Failure>>,
+        terms: CallOptions,
+        dispute_ms: u64,
+    ) -> Vec<Reply> {
+        let (mut positions, mut gets) = (Vec::new(), Vec::new());
+        for (at, operation) in operations.iter_mut().enumerate() {
+            let Ok(command) = operation else { continue };
+            if sets_ttl(&command.action) {
+                *operation = Err(disputed(dispute_ms));
+            } else if command.action.is_conditional() {
+                let (address, action) = (command.address.clone(), Action::Get { without_values: true });
+                gets.push(Ok(Operation { address, consistency: Consistency::default(), action }.into()));
+                positions.push(at);
+            }
+        }
+        if !gets.is_empty() {
+            for (at, reply) in positions.into_iter().zip(self.execute_by_both_clocks(gets, terms, dispute_ms).await) {
+                if let Outcome::Failed(failure) = reply.outcome {
+                    operations[at] = Err(failure);
+                }
+            }
+        }
+        self.execute_by_both_clocks(operations, terms, dispute_ms).await
+    }
+
+    /// Executes operations by the earlier clock, and fails the gets that find a value that the later one has expired.
+    async fn execute_by_both_clocks(
+        self: &Rc<Self>,
+        operations: Vec<Result<Command, Failure>>,
+        terms: CallOptions,
+        dispute_ms: u64,
+    ) -> Vec<Reply> {
+        let later = hlc::clock_of(wall_ms().saturating_add(dispute_ms));
+        let is_get = |operation: &Result<Command, _>| operation.as_ref().is_ok_and(|it| !it.action.is_write());
+        let gets: Vec<bool> = operations.iter().map(is_get).collect();
+        let client = Client::new(operations.len(), Instant::now(), terms.hops > 0, None);
+        let call = self.state.borrow_mut().clients.begin(operations.len(), client);
+        self.start_in_parts(call, operations, terms);
+        let results = self.state.borrow_mut().clients.results(call);
+        let mut replies = match results {
+            Results::Now(replies) => replies,
+            // Missing replies mean that the node has stopped.
+            Results::Later(replies) => replies.await.unwrap_or_default(),
+        };
+        for (reply, is_get) in replies.iter_mut().zip(gets) {
+            if let Outcome::Found { siblings, .. } = &reply.outcome
+                && is_get
+                && siblings.iter().any(|sibling| (1..=later).contains(&sibling.expires))
+            {
+                reply.outcome = Outcome::Failed(disputed(dispute_ms));
+            }
+        }
+        replies
+    }
+}
+
+fn sets_ttl(action: &Action) -> bool {
+    match action {
+        Action::Get { .. } | Action::Delete { .. } => false,
+        Action::Put { ttl_ms, .. }
+        | Action::PutIfAbsent { ttl_ms, .. }
+        | Action::Increment { ttl_ms, .. }
+        | Action::Update { ttl_ms, .. }
+        | Action::Touch { ttl_ms, .. } => *ttl_ms != 0 && *ttl_ms < hlc::NEVER_FROM,
     }
 }

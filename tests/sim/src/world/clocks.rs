@@ -189,9 +189,10 @@ impl World {
         let incarnation = self.running(node).incarnation;
         let ping = Handler::message(false, move |world, _| {
             let peer_ms = world.nodes[peer].process.is_some().then(|| world.nodes[peer].system_ms(world.now_us));
+            let agreed_ms = world.agreed_ms(peer);
             let pong = Handler::message(false, move |world, _| {
                 if world.is_process(node, incarnation) {
-                    world.hear_pong(node, peer, (sent_us, sent), peer_ms);
+                    world.hear_pong(node, peer, (sent_us, sent), peer_ms, agreed_ms);
                 }
             });
             world.send(peer, node, incarnation, pong);
@@ -199,10 +200,26 @@ impl World {
         self.send(node, peer, incarnation, ping);
     }
 
+    /// The time that a node lends to its peers. Like its other replies, that is withheld while it is excused.
+    fn agreed_ms(&self, node: usize) -> Option<u64> {
+        let is_agreed = self.nodes[node].clock()?.time.is_agreed();
+        (is_agreed && !self.is_excused(node)).then(|| self.nodes[node].wall_ms(self.now_us))
+    }
+
     /// `peer_ms` is `None` if the connection was refused.
-    fn hear_pong(&mut self, node: usize, peer: usize, (sent_us, sent): (u64, Tick), peer_ms: Option<u64>) {
+    fn hear_pong(
+        &mut self,
+        node: usize,
+        peer: usize,
+        (sent_us, sent): (u64, Tick),
+        peer_ms: Option<u64>,
+        agreed_ms: Option<u64>,
+    ) {
         self.update_clock(node, |time, now| match peer_ms {
-            Some(peer_ms) => time.sample(now, identity(peer), sent, peer_ms),
+            Some(peer_ms) => {
+                time.sample(now, identity(peer), sent, peer_ms);
+                agreed_ms.into_iter().for_each(|agreed_ms| time.offer_agreed(now, identity(peer), sent, agreed_ms));
+            }
             None => time.note_unreachable(identity(peer)),
         });
         self.narrow_window(node, peer, sent_us, peer_ms.is_some());

@@ -89,8 +89,20 @@ impl World {
         }
     }
 
-    /// Whether the faulty node has the wrong time, and is not required to wait for the right one.
+    /// Whether the faulty node has the wrong time, and has no majority of clocks that must have corrected it.
+    pub(super) fn is_excused(&self, node: usize) -> bool {
+        self.plan.faulty_clock() == Some(node)
+            && self.nodes[node].clock().is_some_and(|clock| clock.window.is_some())
+            && self.unexcused_error_ms(node) > TOLERANCE_MS
+    }
+
+    /// Whether requests are withheld from a node: its time is disputed, in which case a server refuses those that depend
+    /// on it, or it is excused and not required to wait for the right time.
     pub(super) fn is_in_window(&self, node: usize) -> bool {
+        let is_disputed = self.nodes[node].clock().is_some_and(|clock| clock.time.dispute_ms().is_some());
+        if is_disputed && self.plan.faulty_clock().is_some() {
+            return true;
+        }
         let Some((clock, window)) = self.nodes[node].clock().and_then(|it| Some((it, it.window.as_ref()?))) else {
             return false;
         };
@@ -98,7 +110,7 @@ impl World {
             && (window.since_us..window.since_us + 1_000 * (WAIT_MS - 1)).contains(&self.now_us)
             && window.is_prompt.values().all(|is_prompt| *is_prompt)
             && clock.peers.iter().any(|peer| !window.refused.contains(peer));
-        self.plan.faulty_clock() == Some(node) && !must_wait && self.unexcused_error_ms(node) > TOLERANCE_MS
+        self.is_excused(node) && !must_wait
     }
 
     /// A node is about to coordinate a request.
