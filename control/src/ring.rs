@@ -13,3 +13,4 @@ pub mod plan;
 mod proposal;
 pub mod rollout;
 mod space;
+pub mod unconfirmed;

@@ -20,6 +20,7 @@ use super::{
     commit::{decide, decision, refused},
     descriptions,
     plan::{no_plan, planned},
+    unconfirmed,
 };
 use crate::{
     ClusterState, Host,
@@ -94,6 +95,8 @@ async fn commit(host: &impl Host, request: &Arc<BucketRequest>) -> Result<Commit
         // Properties that were once staged for a bucket, and committed, would be part of the next plan again.
         let undo = batch.iter().map(|one| Change::Undo(Subject::Bucket(one.change.bucket.clone()))).collect();
         host.blocking(move |host| host.stage_changes(undo)).await?;
+        // Before the decision, so that no client sees a bucket as strong while nothing says that it is unconfirmed.
+        unconfirmed::note_proposed(host, plan.layout.epoch, unconfirmed::made_strong(layout, &plan.layout)).await?;
         // Beforehand, because this call may be cancelled.
         let were_in_doubt: Vec<bool> = batch.iter().map(|one| one.is_in_doubt.swap(true, Ordering::Relaxed)).collect();
         let decided = decide(host, Arc::clone(layout), &plan.layout).await;

@@ -14,6 +14,7 @@ use dynamo::{
 use reports::names::subject;
 use schema::convert::CommitResult;
 
+use super::unconfirmed;
 use crate::{ClusterState, Host, survey::collect_reports_from};
 
 /// How long responsive members may take to fetch and apply a layout. Together with the decision itself, it fits within
@@ -43,8 +44,9 @@ pub async fn confirm_commit(host: &impl Host, decision: &CommitResult) -> Result
     if before.buckets == after.buckets {
         return Ok(());
     }
-    let strong = after.buckets.keys().find(|name| after.is_strong(name) && !before.is_strong(name));
-    confirm(host, epoch, strong.map(String::as_str)).await
+    let strong = unconfirmed::made_strong(before, after);
+    unconfirmed::note_proposed(host, epoch, strong.clone()).await.map_err(Failure::after_another)?;
+    confirm(host, epoch, strong.first().map(String::as_str)).await
 }
 
 /// Waits until the responsive members have applied an epoch. If the epoch makes a bucket `strong`, fails unless all
@@ -76,6 +78,9 @@ pub async fn confirm(host: &impl Host, epoch: u64, strong: Option<&str>) -> Resu
         let behind: Vec<String> = behind.iter().map(|(id, _)| known.name_of(*id).to_owned()).collect();
         let silent = if strong.is_some() { reports.away_names() } else { Vec::new() };
         if behind.is_empty() && silent.is_empty() {
+            if strong.is_some() {
+                unconfirmed::note_confirmed(host, epoch).await.map_err(Failure::after_another)?;
+            }
             if let Some(confirmed) = confirmed {
                 confirmed.store(epoch, Ordering::Relaxed);
             }

@@ -145,6 +145,9 @@ pub struct Counter {
     pub help: String,
 }
 
+/// Followed by a bucket's name.
+const UNCONFIRMED_STRONG: &str = "unconfirmed_strong_bucket:";
+
 impl Status {
     /// Adds the summary of the peers that are not listed.
     #[must_use]
@@ -164,6 +167,22 @@ impl Status {
             help: "An unlisted peer that is down and shares a partition with this node".into(),
         }));
         self
+    }
+
+    /// Adds the buckets that have become strong without the confirmation of every member.
+    #[must_use]
+    pub fn with_unconfirmed<'b>(mut self, buckets: impl IntoIterator<Item = &'b str>) -> Self {
+        self.counters.extend(buckets.into_iter().map(|bucket| Counter {
+            name: format!("{UNCONFIRMED_STRONG}{bucket}"),
+            value: 1,
+            help: "A bucket that not every member has confirmed as strong".into(),
+        }));
+        self
+    }
+
+    /// Whether a member may not know that this strong bucket is strong. Always false up to release 0.4.0.
+    pub fn is_unconfirmed(&self, bucket: &str) -> bool {
+        self.counters.iter().any(|counter| counter.name.strip_prefix(UNCONFIRMED_STRONG) == Some(bucket))
     }
 
     /// How many peers beyond [`Status::peers`] are in each state.

@@ -1,10 +1,12 @@
 //! Creates a bucket unless it already exists. Many clients may race to create it, so success is judged by the bucket's
-//! properties in the cluster layout afterward, not by the outcome of this client's own attempt.
+//! properties in the cluster layout afterward, not by the outcome of this client's own attempt. A strong bucket must
+//! also be confirmed by every member, because one that has missed the change accepts writes that are then lost.
 
 use std::time::{Duration, Instant};
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level},
+    operation::Consistency,
     range_read::Required,
 };
 use schema::convert::SetBucket;
@@ -20,8 +22,7 @@ use super::{
 };
 use crate::{Client, Error};
 
-/// How long responding nodes may take to apply a layout that another client has committed. Slower nodes reject this
-/// client's writes to a strong bucket, which are then retried elsewhere.
+/// How long responding nodes may take to apply a layout that another client has committed.
 const ROLLOUT_WAIT: Duration = Duration::from_secs(1);
 
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,29 +39,26 @@ pub(crate) async fn ensure(client: &Client, name: &str, wanted: Wanted) -> Resul
     check_name(name)?;
     let properties = wanted.for_new_bucket()?;
     check_options(client, name, wanted.options).await?;
-    let mut survey = retrying(client, async || {
+    // Nodes up to release 0.4.0 do not report unconfirmed buckets, so this call remembers its own attempt.
+    let mut is_in_doubt = false;
+    let survey = retrying(client, async || {
         let survey = Survey::with_newest_layout(client).await?;
         if wanted.is_met(&client.cached_ring(), name)? {
-            return Ok(survey);
+            return confirm(client, survey, name, is_in_doubt).await;
         }
         let created = create(client, &survey, name, &properties).await;
         let survey = Survey::with_newest_layout(client).await?;
         match (wanted.is_met(&client.cached_ring(), name)?, created) {
-            (true, Err(error)) if error.maybe_applied() => tracing::warn!(bucket = name, "{}", error.message()),
-            (true, _) => {}
-            (false, Err(error)) => return Err(error),
-            (false, Ok(())) => {
-                return Err(Error::unavailable(format!("bucket {name} was dropped concurrently; try again")));
+            (true, Ok(())) => await_rollout(client, survey).await,
+            (true, Err(error)) => {
+                is_in_doubt = error.maybe_applied();
+                confirm(client, survey, name, is_in_doubt).await
             }
+            (false, Err(error)) => Err(error),
+            (false, Ok(())) => Err(Error::unavailable(format!("bucket {name} was dropped concurrently; try again"))),
         }
-        Ok(survey)
     })
     .await?;
-    let (epoch, began) = (client.cached_ring().epoch, Instant::now());
-    while !survey.all_have(epoch) && began.elapsed() < ROLLOUT_WAIT {
-        sleep(ROLLOUT_POLL_INTERVAL).await;
-        survey = Survey::with_newest_layout(client).await?;
-    }
     if !wanted.options.is_empty() {
         set_on(client, &survey, name, wanted.options).await?;
     }
@@ -77,7 +75,53 @@ async fn create(client: &Client, survey: &Survey, name: &str, properties: &Bucke
     propose(client, survey, &change, Keys::Kept).await.map(drop)
 }
 
+/// Fails if the bucket is strong and a member may have missed that. Once all have confirmed it, any of them may be down.
+async fn confirm(client: &Client, survey: Survey, name: &str, is_in_doubt: bool) -> Result<Survey, Error> {
+    // A status from before the change would not mention it.
+    let survey = await_rollout(client, survey).await?;
+    let layout = client.cached_ring();
+    if !layout.is_strong(name) || !is_in_doubt && !survey.is_unconfirmed(name) {
+        return Ok(survey);
+    }
+    // Repeating the change makes a node ask the members again, and record their confirmation.
+    let same = SetBucket { bucket: name.to_owned(), properties: layout.bucket(name), before: layout.bucket(name) };
+    let cause = match propose(client, &survey, &same, Keys::Kept).await {
+        Ok(_) => return Ok(survey),
+        // Only an owner of the bucket may do that.
+        Err(error) if error.code() == "forbidden" && survey.confirms(layout.epoch) => return Ok(survey),
+        Err(error) if error.code() == "forbidden" => {
+            "a node that may have missed the change does not confirm it. Start that node, or remove it from the ring"
+                .into()
+        }
+        Err(error) => error.message().to_owned(),
+    };
+    Err(Error::unavailable(format!("bucket {name} is not ready: {cause}")).with_doubt(true))
+}
+
+/// Repeats a survey for a moment, until the responding nodes have the client's layout.
+async fn await_rollout(client: &Client, mut survey: Survey) -> Result<Survey, Error> {
+    let (epoch, began) = (client.cached_ring().epoch, Instant::now());
+    while !survey.all_have(epoch) && began.elapsed() < ROLLOUT_WAIT {
+        sleep(ROLLOUT_POLL_INTERVAL).await;
+        survey = Survey::with_newest_layout(client).await?;
+    }
+    Ok(survey)
+}
+
 impl Wanted {
+    /// Refuses the levels that only a client can have. The bucket would get `quorum`, and so would all other handles.
+    pub(crate) fn check_level(level: Consistency) -> Result<(), Error> {
+        let name = match (level.is_each_quorum(), level.is_atomic()) {
+            (true, _) => "each_quorum",
+            (false, true) => "atomic",
+            (false, false) => return Ok(()),
+        };
+        Err(Error::invalid(format!(
+            "{name} can't be a bucket's level; nothing was sent. Give the bucket the level quorum, and set {name} in the \
+             URL or the options of every client"
+        )))
+    }
+
     fn for_new_bucket(self) -> Result<BucketProperties, Error> {
         let conflict_rule = self.conflict_rule.unwrap_or_default();
         let level = match (conflict_rule, self.level) {

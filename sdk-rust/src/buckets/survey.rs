@@ -83,6 +83,16 @@ impl Survey {
         self.statuses.values().all(|status| status.epoch >= epoch)
     }
 
+    /// Whether every member responded, and has the layout of this epoch.
+    pub(super) fn confirms(&self, epoch: u64) -> bool {
+        self.silent.is_empty() && self.all_have(epoch)
+    }
+
+    /// Whether a node reports that a strong bucket lacks the confirmation of a member.
+    pub(super) fn is_unconfirmed(&self, bucket: &str) -> bool {
+        self.statuses.values().any(|status| status.is_unconfirmed(bucket))
+    }
+
     /// The nodes to ask for a ring change. All clients try them in the same order, so that one node queues their
     /// requests. Nodes of release 0.1.0 are tried only if no other node responds.
     pub(super) fn proposers(&self) -> Vec<NodeIndex> {

@@ -13,6 +13,7 @@ def test_buckets_backups_regions_and_users_are_managed_without_a_node(world: Reg
     keys = [str(number) for number in range(30)]
     for name in ("dropped", "restored"):
         eu.db.ensure_bucket(name, conflict_rule="lww").put_many(dict.fromkeys(keys, "old"), level="all")
+    eu.db.ensure_bucket("strong", conflict_rule="strong")
     eu.nodes[0].kill()
     assert eu.db.ensure_bucket("strong", conflict_rule="strong").increment("tickets") == 1
     eu.run("backup create", tmp_path)

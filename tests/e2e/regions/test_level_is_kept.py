@@ -20,9 +20,11 @@ from quorate._adapter import Storage
 NODE_PROGRAM = """
 const load = require('node:module').createRequire(`${process.env.QUORATE_NODE_PACKAGE}/`);
 const db = load('quorate').Client.lazy(process.env.QUORATE_URL);
-const cache = new (load('quorate/keyv').KeyvQuorate)(db, { bucket: 'b', conflictRule: 'siblings', strictWrites: true });
+const cache = new (load('quorate/keyv').KeyvQuorate)(db, { bucket: 'cache', conflictRule: 'siblings', strictWrites: true });
 db.ensureBucket('orders', { level: 'each_quorum' })
-  .then(() => cache.set('k', '{}'))
+  .catch((error) => console.error(error.message))
+  .then(() => db.ensureBucket('orders', { level: 'quorum' }))
+  .then((orders) => (process.argv[1] === 'cache' ? cache.set('k', '{}') : orders.put('node', 'v')))
   .then(() => console.log('stored'), (error) => console.log('failed', error.maybeApplied))
   .finally(() => db.close());
 """
@@ -60,38 +62,42 @@ def test_the_command_and_http_refuse_it_as_the_level_of_a_bucket(regions: list[R
     assert "can't be a bucket's default" in regions[0].run("bucket create new --level each_quorum", code=2)
 
 
-def test_python_warns_and_its_handles_wait(regions: list[Region]) -> None:
+def test_python_refuses_it_for_a_bucket_and_its_handles_wait(regions: list[Region]) -> None:
     eu, us = regions
 
     async def ensure() -> None:
         async with await quorate.connect_async(eu.cluster.endpoints, timeout=30) as db:
             await db.ensure_bucket("orders", level="each_quorum")
 
-    with pytest.warns(UserWarning, match="each_quorum"):
+    with pytest.raises(quorate.QuorateError, match="each_quorum can't be a bucket's level"):
         asyncio.run(ensure())
-    with pytest.warns(UserWarning, match="each_quorum"):
-        ensured = eu.db.ensure_bucket("orders", level="each_quorum")
-    for bucket in (ensured, Storage(eu.connect(level="each_quorum"), "b", None, "siblings").bucket):
+    for level in ("each_quorum", "atomic"):
+        with pytest.raises(quorate.QuorateError, match=f"{level} can't be a bucket's level"):
+            eu.db.ensure_bucket("refused", level=level)
+    assert "refused" not in [bucket.name for bucket in eu.db.buckets()]
+    ensured = eu.connect(level="each_quorum").ensure_bucket("orders", level="quorum")
+    for bucket in (ensured, Storage(eu.connect(level="each_quorum"), "sessions", None, "siblings").bucket):
         bucket.put("python", "v")
         with us.nodes[0].frozen(), pytest.raises(quorate.QuorateError):
             bucket.put("python", "v", timeout=0.5)
 
 
-def test_node_warns_and_its_adapters_wait(regions: list[Region]) -> None:
+def test_node_refuses_it_for_a_bucket_and_its_handles_wait(regions: list[Region]) -> None:
     if "QUORATE_NODE_PACKAGE" not in os.environ:
         pytest.skip("QUORATE_NODE_PACKAGE is not set")
     eu, us = regions
 
-    def run(timeout: str) -> str:
+    def run(handle: str, timeout: str) -> str:
         variables = os.environ | eu.environment(f"level=each_quorum&timeout={timeout}")
-        command = ["node", "-e", NODE_PROGRAM]
+        command = ["node", "-e", NODE_PROGRAM, handle]
         done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
-        assert "QuorateWarning: the bucket orders can't store the level each_quorum" in done.stderr
+        assert "each_quorum can't be a bucket's level" in done.stderr
         return done.stdout
 
-    assert run("30s") == "stored\n"
-    with us.nodes[0].frozen():
-        assert run("3s") == "failed true\n"
+    for handle in ("cache", "ensured"):
+        assert run(handle, "30s") == "stored\n"
+        with us.nodes[0].frozen():
+            assert run(handle, "3s") == "failed true\n"
 
 
 def test_an_import_prunes_at_the_level_of_its_url(regions: list[Region]) -> None:
