@@ -68,8 +68,7 @@ pub struct Put {
     #[arg(long = "as-sibling", alias = "beside")]
     beside: bool,
 
-    /// Write only if the key has no value; otherwise exit with code 8. Only strong buckets enforce this; other buckets
-    /// accept the write regardless.
+    /// Write only if the key has no value; otherwise exit with code 8. Requires a strong bucket.
     #[arg(long, conflicts_with_all = ["beside", "context"])]
     if_absent: bool,
 
@@ -108,7 +107,8 @@ impl Put {
         self.session.run(&self.cluster, async |connection| {
             let written = match (expected, self.expires_at) {
                 (Some(expected), expires_at) => {
-                    let left = expires_at.map(|time| time.duration_since(SystemTime::now()).unwrap_or_default());
+                    let now = SystemTime::UNIX_EPOCH + Duration::from_millis(client::cluster_ms());
+                    let left = expires_at.map(|time| time.duration_since(now).unwrap_or_default());
                     let bucket = connection.bucket(Key::from(&address), self.replicas.consistency());
                     let bucket = self.ttl.or(left).into_iter().fold(bucket, Bucket::ttl);
                     bucket.compare_and_set(address.key.clone(), expected, value).await?
