@@ -166,7 +166,7 @@ impl Builder {
         self
     }
 
-    /// Authenticates with a user's token, as printed by `quorate auth token`.
+    /// Authenticates with a user's token, as printed by `quorate auth token`. Off loopback, it is sent only over TLS.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.explicit.token = Some(TokenSource::Text(token.into()));
         self
@@ -176,6 +176,13 @@ impl Builder {
     /// operation.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.explicit.token = Some(TokenSource::File(path.into()));
+        self
+    }
+
+    /// Lets the client send its token without TLS to nodes that are not on loopback. Anyone on the network can then read
+    /// it. By default, such connections fail with [`Error::Unauthenticated`].
+    pub fn insecure(mut self, insecure: bool) -> Self {
+        self.explicit.insecure = Some(insecure);
         self
     }
 
@@ -389,7 +396,12 @@ impl Builder {
                 back_after: bounded(set.failback_after.unwrap_or(config.failover.back_after)),
             },
             refresh_interval: bounded(config.refresh_interval),
-            credentials: Credentials { files, token: set.token, tls: OnceLock::new() },
+            credentials: Credentials {
+                files,
+                token: set.token,
+                is_insecure: set.insecure.unwrap_or_default(),
+                tls: OnceLock::new(),
+            },
             ..config
         };
         (config, set.requires_tls)

@@ -8,7 +8,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use wire::{Tls, TlsFiles};
+use dynamo::operation::{ErrorCode, Failure};
+use wire::{Socket, Tls, TlsFiles};
 
 use crate::Error;
 
@@ -18,6 +19,8 @@ pub(crate) struct Credentials {
     /// The TLS configuration, which is loaded before the first connection.
     pub(crate) tls: OnceLock<Arc<Tls>>,
     pub(crate) token: Option<TokenSource>,
+    /// Whether the token may cross the network without TLS.
+    pub(crate) is_insecure: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -44,6 +47,21 @@ impl Credentials {
             _ = self.tls.set(tls.map_err(|error| Error::invalid(format!("tls: {error}; nothing was sent")))?);
         }
         Ok(())
+    }
+
+    /// Returns the token to send on a connection to `address`, or refuses to expose it. The socket decides, because the
+    /// address may be a host name, or come from the ring.
+    pub(crate) fn token_for(&self, address: &str, socket: &Socket) -> Result<Bytes, Error> {
+        let token = self.token()?;
+        let is_loopback = socket.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
+        if token.is_empty() || self.is_insecure || is_loopback || matches!(socket, Socket::Encrypted(_)) {
+            return Ok(token);
+        }
+        let message = format!(
+            "{address}: the token was not sent, because the connection has no TLS and is not on loopback. Set tls_ca, \
+             or add insecure=true to the URL if the cluster has no TLS: quorate://{address}?insecure=true"
+        );
+        Err(Error::from_failure(Failure::with_message(ErrorCode::Unauthenticated, message)))
     }
 
     /// Returns the current access token; empty if there is none.

@@ -112,6 +112,7 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
     };
     let tls = caller.credentials.tls.get().map(|tls| &**tls);
     let stream = wire::open_within(address, tls, caller.connect_timeout).await.map_err(refused)?;
+    let credentials = caller.credentials.token_for(address, &stream)?;
     let limits = Limits {
         frame_bytes: FRAME_BYTES_MAX,
         frame_bytes_before_hello: FRAME_BYTES_MAX,
@@ -124,8 +125,14 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
         Error::connection(format!("{address}: {reason}"))
     };
     let mut request = node.hello_request();
-    let hello =
-        HelloRequest { protocol_min: PROTOCOL_VERSION, protocol_max: PROTOCOL_VERSION, ..introduction(caller)? };
+    let hello = HelloRequest {
+        protocol_min: PROTOCOL_VERSION,
+        protocol_max: PROTOCOL_VERSION,
+        client: caller.name.to_owned(),
+        role: Role::Client,
+        credentials,
+        ..HelloRequest::default()
+    };
     hello.encode(request.get().init_request());
     let sent = Instant::now();
     let response = request.send().promise.await.map_err(unusable)?;
@@ -149,11 +156,6 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
 /// The only error of this kind: callers may retry it.
 fn no_answer(address: &str, limit: Duration) -> Error {
     Error::timeout(format!("{address}: no answer within {limit:?}"))
-}
-
-fn introduction(caller: Caller<'_>) -> Result<HelloRequest, Error> {
-    let credentials = caller.credentials.token()?;
-    Ok(HelloRequest { client: caller.name.to_owned(), role: Role::Client, credentials, ..HelloRequest::default() })
 }
 
 fn check(hello: &HelloReply, expected: Option<Expected>, address: &str) -> Result<(), Error> {

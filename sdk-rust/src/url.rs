@@ -22,7 +22,7 @@ const FORM: &str = "the form is quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?
 
 const PARAMETERS: &str = "level, timeout, attempt_timeout, connect_timeout, idle_timeout, zone, max_nodes, \
                           failover, failover_quorum, failover_after, failback_after, \
-                          tls_ca, tls_certificate, tls_key, tls_server_name and token_file";
+                          tls_ca, tls_certificate, tls_key, tls_server_name, token_file and insecure";
 
 /// The maximum length of an unknown parameter name that an error quotes. Tokens are longer, and contain a dot.
 const NAME_SHOWN_MAX: usize = 24;
@@ -55,6 +55,7 @@ pub struct Url {
     pub tls_certificate: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
     pub tls_server_name: Option<String>,
+    pub insecure: Option<bool>,
     pub(crate) token: Option<TokenSource>,
 }
 
@@ -101,6 +102,7 @@ impl Url {
             tls_certificate: self.tls_certificate.or(other.tls_certificate),
             tls_key: self.tls_key.or(other.tls_key),
             tls_server_name: self.tls_server_name.or(other.tls_server_name),
+            insecure: self.insecure.or(other.insecure),
             token: self.token.or(other.token),
         }
     }
@@ -183,6 +185,7 @@ impl Url {
             "tls_certificate" => set_once(&mut self.tls_certificate, value.map(path)),
             "tls_key" => set_once(&mut self.tls_key, value.map(path)),
             "tls_server_name" => set_once(&mut self.tls_server_name, value.map(Ok)),
+            "insecure" => set_once(&mut self.insecure, value.map(flag)),
             "token_file" if matches!(self.token, Some(TokenSource::Text(_))) && value.is_some() => {
                 Err("the URL also has a token; use only one of them")
             }

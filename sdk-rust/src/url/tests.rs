@@ -17,7 +17,7 @@ fn parse(text: &str) -> Url {
 fn a_url_has_a_token_hosts_a_bucket_and_parameters() {
     let url = parse(
         "quorates://a%2Fb%40@n1,n2:7602,[::1],[fe80::1%252]:9/my%2Dbucket?level=atomic&timeout=1m30s&zone=eu+1%20a\
-         &tls_ca=/etc/a@b/ca%26.crt&connect_timeout=500ms",
+         &tls_ca=/etc/a@b/ca%26.crt&connect_timeout=500ms&insecure=true",
     );
     let expected = Url {
         endpoints: ["n1:7601", "n2:7602", "[::1]:7601", "[fe80::1%2]:9"].map(String::from).into(),
@@ -28,6 +28,7 @@ fn a_url_has_a_token_hosts_a_bucket_and_parameters() {
         connect_timeout: Some(Duration::from_millis(500)),
         zone: Some("eu+1 a".into()),
         tls_ca: Some("/etc/a@b/ca&.crt".into()),
+        insecure: Some(true),
         token: Some(TokenSource::Text("a/b@".into())),
         ..Url::default()
     };

@@ -86,6 +86,8 @@ pub async fn connect_for_http(
     let builder = token.into_iter().fold(tls.builder(), Builder::token);
     let client = builder
         .endpoints(&endpoints.join(","))
+        // A node without TLS listens off loopback only if its operator has accepted that.
+        .insecure(true)
         .name(format!("quorate-http/{}{name_suffix}", env!("CARGO_PKG_VERSION")))
         .in_flight(IN_FLIGHT_MAX)
         .refresh_interval(REFRESH_INTERVAL)
