@@ -29,8 +29,10 @@ const FRAME_BYTES_MAX: usize = 512 << 20;
 /// The part of a connection that any thread can use: it carries batches of operations.
 pub(crate) struct Channel {
     pub(crate) execute: Method,
-    /// The RPCs in flight, each tagged with its call number and its number of operations.
-    pub(crate) calls: DirectCalls<(u64, usize)>,
+    /// The RPCs in flight, each tagged with its call number, its number of operations, and when it was sent.
+    pub(crate) calls: DirectCalls<(u64, usize, Instant)>,
+    /// Whether the node's replies carry the cluster's time.
+    pub(crate) has_cluster_time: bool,
 }
 
 /// A new connection, its channel, and the channel's answers that the I/O thread reads.
@@ -139,8 +141,9 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
     let reply = response.get().and_then(|results| results.get_reply()).map_err(unusable)?;
     let hello = HelloReply::decode(reply).map_err(Error::from_failure)?;
     // Releases that report no system clock do not correct their time either.
-    if reply.get_system_ms() > 0 {
-        caller.clock.note(sent, Duration::from_millis(hello.header.wall_ms));
+    let has_cluster_time = reply.get_system_ms() > 0;
+    if has_cluster_time {
+        caller.clock.note(sent, hello.header.wall_ms);
     }
     let kv = reply.get_kv().map_err(unusable)?;
     let admin = if reply.has_admin() { Some(reply.get_admin().map_err(unusable)?) } else { None };
@@ -150,7 +153,11 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
         .ok_or_else(|| Error::connection(format!("{address}: the node does not host the key-value interface")))?;
     let (interface, ordinal) = schema::KV_EXECUTE;
     let execute = Method { import, interface, ordinal };
-    Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls }, answers))
+    Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls, has_cluster_time }, answers))
+}
+
+pub(crate) fn unresolved(address: &str, error: &io::Error) -> Error {
+    Error::connection(format!("{address}: {error}"))
 }
 
 /// The only error of this kind: callers may retry it.

@@ -75,11 +75,14 @@ impl Dispatcher {
 
     /// Passes the answer to a call to the engine.
     pub(super) fn receive(&mut self, shared: &Shared, now: Instant, link: LinkId, answer: &DirectAnswer) {
-        let finished = self.channels.get_mut(&link).and_then(|channel| channel.calls.finish(answer));
-        let Some((call, expected)) = finished else { return };
+        let Some(channel) = self.channels.get_mut(&link) else { return };
+        let Some((call, expected, sent)) = channel.calls.finish(answer) else { return };
         match answer.results().and_then(|results| results.get_as::<kv::execute_results::Reader<'_>>()?.get_reply()) {
             Ok(reply) => {
                 let header = ReplyHeader::decode(reply.get_header());
+                if channel.has_cluster_time {
+                    shared.config.clock.note(sent, header.wall_ms);
+                }
                 if self.engine.link(link).is_member() {
                     shared.regions.note_reply(self.engine.layout().cluster, &header);
                 }
@@ -112,7 +115,7 @@ impl Dispatcher {
             hops: 0,
         };
         let count = engine.operations(call).count();
-        channel.calls.call(channel.execute, (call, count), (count as u32 + 1) * OPERATION_WORDS, |parameters| {
+        channel.calls.call(channel.execute, (call, count, now), (count as u32 + 1) * OPERATION_WORDS, |parameters| {
             let mut wire = parameters.init_as::<kv::execute_params::Builder<'_>>().init_request();
             header.encode(wire.reborrow().init_header());
             wire.set_can_stamp(true);

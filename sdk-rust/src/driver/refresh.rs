@@ -14,7 +14,7 @@ use dynamo::{
     operation::Failure,
 };
 use schema::{
-    convert::{PartialLayout, RequestHeader},
+    convert::{PartialLayout, ReplyHeader, RequestHeader},
     kv_capnp::{kv, ring_reply},
 };
 use tokio::{task::spawn_local, time::timeout};
@@ -74,7 +74,7 @@ impl Driver {
                 continue;
             }
             match chosen {
-                Some(link) => _ = self.refresh(*link).await,
+                Some(link) => _ = tokio::join!(self.refresh(*link), self.sample_clock(*link)),
                 None => self.rediscover_cluster().await,
             }
             // Finding no newer layout is normal here, and must not lengthen the pause.
@@ -113,6 +113,16 @@ impl Driver {
             Err(_) => tracing::warn!("the layout could not be refreshed in time"),
         }
         false
+    }
+
+    /// Asks a node for the cluster's time, which a client without operations would not otherwise learn.
+    async fn sample_clock(&self, link: LinkId) -> Option<()> {
+        let (config, sent) = (&self.shared.config, Instant::now());
+        let ping = self.connections.borrow().get(&link)?.node.ping_request().send().promise;
+        let pong = timeout(config.timeout, ping).await.ok()?.ok()?;
+        let reply = pong.get().ok()?.get_reply().ok().filter(|reply| reply.get_system_ms() > 0)?;
+        config.clock.note(sent, ReplyHeader::decode(reply.get_header()).wall_ms);
+        Some(())
     }
 
     async fn rediscover_cluster(&self) {

@@ -4,14 +4,13 @@
 //!
 //! Base64 in an export is stored decoded, except inside JSON. Data that a record can't hold is refused, not dropped.
 
-use std::time::{Duration, SystemTime};
-
 use bytes::Bytes;
 use dynamo::operation::value_hash;
 use serde_json::value::RawValue;
 
 use crate::{
     Options, Origin,
+    clock::now_unix_ms,
     json::{self, Members, Outline},
     record::{self, Record, Value},
     sort_key,
@@ -96,11 +95,6 @@ fn redis<'a>(field: impl Fn(&str) -> Option<&'a RawValue>) -> Result<Record, Str
     let key = field("key").and_then(json::string).ok_or("the key is not a string")?;
     let bytes = json::text(field("value").ok_or("the value is missing")?)?.into();
     Record::checked(None, key.into(), vec![Value { bytes, expires_unix_ms }])
-}
-
-pub(crate) fn now_unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Keys and values in base64; an empty value is left out.

@@ -11,6 +11,7 @@
 //! file can be read in two ways, reading ends with a [`Refusal`] that names the option or change that resolves the
 //! ambiguity. A file without records gets one error, not one for each line.
 
+mod clock;
 mod decode;
 mod elements;
 mod exports;
@@ -28,6 +29,7 @@ mod windows_1252;
 
 use std::io;
 
+pub use clock::use_clock;
 pub use decode::text;
 pub use input::{Input, Records};
 pub use record::{Record, Value, decode_base64};

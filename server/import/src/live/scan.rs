@@ -14,7 +14,7 @@ use super::{
     is_wrong_type,
     reply::{self, parse},
 };
-use crate::{Line, Position, Record, VALUE_BYTES_MAX, exports::now_unix_ms};
+use crate::{Line, Position, Record, VALUE_BYTES_MAX, clock::now_unix_ms};
 
 /// Maximum number of keys per batch: enough to hide the round trips. The first batches are smaller, until the size of
 /// values is known.
