@@ -3,7 +3,7 @@
 use std::{env, path::PathBuf, sync::OnceLock, time::Duration};
 
 use dynamo::{ident::BUCKET_DEFAULT, layout::Level, operation::Consistency};
-use wire::TlsFiles;
+use wire::{Resolver, TlsFiles};
 
 use crate::{
     Error,
@@ -80,6 +80,7 @@ impl Default for Builder {
             traces_endpoint: None,
             tracer: OnceLock::new(),
             clock: Default::default(),
+            resolver: Resolver::default(),
         };
         Self { config, explicit: Url::default(), url: Url::default(), environment: Url::default(), error: None }
     }
@@ -242,7 +243,7 @@ impl Builder {
         self
     }
 
-    /// Sets the timeout for connecting to a node. The default is 1 s.
+    /// Sets the timeout for connecting to a node, not counting the DNS lookup. The default is 1 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.explicit.connect_timeout = Some(timeout);
         self
@@ -349,9 +350,13 @@ impl Builder {
     }
 
     /// Returns the longest time that [`Builder::connect`] can take, regardless of the number of endpoints in a region.
+    /// Most of it is an allowance for slow DNS lookups.
     pub fn connect_within(&self) -> Duration {
         let config = self.merged().0;
-        endpoints::connect_within(&config).saturating_mul(1 + config.failover.regions.len() as u32)
+        let lookups = Resolver::TIMEOUT + Resolver::PREFETCH_TIMEOUT;
+        endpoints::connect_within(&config)
+            .saturating_add(lookups)
+            .saturating_mul(1 + config.failover.regions.len() as u32)
     }
 
     /// Checks the settings, without any I/O.
@@ -402,6 +407,9 @@ impl Builder {
                 is_insecure: set.insecure.unwrap_or_default(),
                 tls: OnceLock::new(),
             },
+            // Clones of a builder share nothing: they may connect to other clusters, or in a forked process.
+            clock: Default::default(),
+            resolver: Resolver::default(),
             ..config
         };
         (config, set.requires_tls)

@@ -282,9 +282,9 @@ impl Client {
 impl Builder {
     /// Connects to the cluster by fetching the layout from one of the seed addresses, tried in random order.
     ///
-    /// If an address is slow to respond, the next is tried in parallel. An address that times out is retried until
-    /// [`Builder::connect_within`] has elapsed, unless `fail_fast` is set. If the addresses belong to different
-    /// clusters, connecting fails with `wrong_cluster`, regardless of which responds first.
+    /// If an address is slow to respond, the next is tried in parallel. An address that times out is retried for a few
+    /// seconds, unless `fail_fast` is set. DNS lookups get extra time; see [`Builder::connect_within`]. If the addresses
+    /// belong to different clusters, connecting fails with `wrong_cluster`, regardless of which responds first.
     pub async fn connect(self) -> Result<Client, Error> {
         let client = self.loaded()?;
         // The attempt has timeouts of its own.

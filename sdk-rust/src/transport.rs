@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -14,7 +15,7 @@ use schema::{
     node_capnp::{PROTOCOL_VERSION, node},
 };
 use tokio::time::{sleep, timeout};
-use wire::{Budget, ConnectionHandle, DirectAnswers, DirectCalls, Limits, Method};
+use wire::{Budget, ConnectionHandle, DirectAnswers, DirectCalls, Limits, Method, Resolver};
 
 use crate::{Error, cluster_clock::ClusterClock, credentials::Credentials};
 
@@ -57,6 +58,7 @@ pub(crate) struct Caller<'c> {
     pub(crate) name: &'c str,
     pub(crate) credentials: &'c Credentials,
     pub(crate) clock: &'c ClusterClock,
+    pub(crate) resolver: &'c Resolver,
     pub(crate) connect_timeout: Duration,
     /// The number of earlier attempts that timed out. Each doubles the handshake timeout, so that a busy node can
     /// finish.
@@ -87,8 +89,11 @@ pub(crate) async fn connect(
     let connect_timeout = caller.connect_timeout.saturating_mul(1 << caller.timeouts.min(DOUBLINGS_MAX));
     let attempts = (0..).zip(addresses).map(|(place, address)| async move {
         sleep(HEAD_START * place).await;
+        // A slow lookup continues, and the next attempt uses its answer.
+        let resolved = caller.resolver.resolve(address, caller.connect_timeout).await;
+        let resolved = resolved.map_err(|error| unresolved(address, &error))?;
         let silent = |_| no_answer(address, caller.connect_timeout);
-        let opened = timeout(connect_timeout, open(caller, address, budget)).await.map_err(silent)??;
+        let opened = timeout(connect_timeout, open(caller, address, &resolved, budget)).await.map_err(silent)??;
         // This address may now belong to another node, while the expected node is at one of the others.
         check(&opened.0.hello, expected, address).map(|()| opened)
     });
@@ -106,14 +111,13 @@ pub(crate) async fn connect(
     }
 }
 
-async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Opened, Error> {
+async fn open(caller: Caller<'_>, address: &str, resolved: &[SocketAddr], budget: &Budget) -> Result<Opened, Error> {
     let refused = |error: io::Error| match error.kind() {
         io::ErrorKind::TimedOut => no_answer(address, caller.connect_timeout),
-        io::ErrorKind::InvalidInput => Error::connection(format!("{address}: {error}, expected host:port")),
         _ => Error::connection(format!("{address}: {error}")),
     };
     let tls = caller.credentials.tls.get().map(|tls| &**tls);
-    let stream = wire::open_within(address, tls, caller.connect_timeout).await.map_err(refused)?;
+    let stream = wire::open_resolved(address, resolved, tls, caller.connect_timeout).await.map_err(refused)?;
     let credentials = caller.credentials.token_for(address, &stream)?;
     let limits = Limits {
         frame_bytes: FRAME_BYTES_MAX,

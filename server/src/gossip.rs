@@ -28,6 +28,7 @@ use std::{
 };
 
 use dynamo::ident::NodeId;
+use futures_util::{StreamExt, stream};
 use silence::Silence;
 use store::Store;
 use tokio::{
@@ -35,6 +36,7 @@ use tokio::{
     runtime,
     sync::{mpsc, watch},
 };
+use wire::Resolver;
 
 use crate::{
     config::{Config, Secret},
@@ -57,6 +59,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often host names are resolved again, in case their addresses have changed.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How many host names are resolved at once. Each lookup takes a thread.
+const LOOKUPS_MAX: usize = 32;
 
 /// Maximum number of packets to read in a row: more than arrive in a second even while half of a large cluster fails.
 const PACKETS_AT_ONCE: usize = 1_024;
@@ -329,14 +334,18 @@ fn locate(membership: &Arc<Membership>) -> mpsc::Receiver<(NodeId, SocketAddr)> 
     tokio::task::spawn_local(async move {
         loop {
             let known = Arc::clone(&changes.borrow_and_update());
-            for (_, member) in
-                known.others().filter(|(_, member)| membership.peer_addresses.last_reached(member.id).is_none())
-            {
-                let Some(address) = membership.addresses_of(member).into_iter().next() else { continue };
+            let unreached =
+                known.others().filter(|(_, member)| membership.peer_addresses.last_reached(member.id).is_none());
+            let lookups = unreached.map(async |(_, member)| {
+                let address = membership.addresses_of(member).into_iter().next()?;
                 // A name that can't be resolved now is tried again later.
-                let Ok(mut addresses) = tokio::net::lookup_host(address).await else { continue };
-                if let Some(address) = addresses.next()
-                    && found.send((member.id, address)).await.is_err()
+                let resolved = Resolver::global().resolve(&address, Resolver::TIMEOUT).await.ok()?;
+                Some((member.id, *resolved.first()?))
+            });
+            let mut lookups = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX);
+            while let Some(lookup) = lookups.next().await {
+                if let Some(located) = lookup
+                    && found.send(located).await.is_err()
                 {
                     return;
                 }

@@ -42,6 +42,7 @@ mod network;
 mod outgoing;
 mod pool;
 mod reader;
+mod resolver;
 mod shared_socket;
 mod socket;
 mod time;
@@ -58,7 +59,10 @@ pub use direct_method::DirectMethod;
 pub use direct_server::MethodId;
 pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
+pub use resolver::Resolver;
 pub use socket::{limit_retransmission, listen_reuseport, tune};
 pub use time::{TIMES, parse_seconds};
-pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_within};
+pub use tls::{
+    Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_resolved, open_within,
+};
 pub use writer::flush_all;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::{
-    net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host},
+    net::{TcpListener, TcpStream},
     time::timeout,
 };
 
@@ -33,15 +33,15 @@ const USER_TIMEOUT: Duration = KEEPALIVE_IDLE.saturating_add(KEEPALIVE_INTERVAL.
 /// The length of the accept queue: enough for a burst of reconnecting clients after a restart.
 const BACKLOG: i32 = 1024;
 
-/// Connects to `host:port`, and sets the options of [`tune`]. Parallel attempts avoid a one-second delay if a packet is
+/// Connects to a host, and sets the options of [`tune`]. Parallel attempts avoid a one-second delay if a packet is
 /// lost, or if one of a host's several addresses is unresponsive.
 ///
 /// # Errors
 /// Those of the operating system.
-pub(crate) async fn open(address: impl ToSocketAddrs + Copy) -> io::Result<TcpStream> {
+pub(crate) async fn open(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     let connected = loop {
-        attempts.push(connect(address, attempts.len()));
+        attempts.push(connect(addresses, attempts.len()));
         let is_last = attempts.len() == CONNECTS_MAX;
         let first = attempts.next();
         let ended = if is_last { first.await } else { timeout(CONNECT_AGAIN_AFTER, first).await.ok().flatten() };
@@ -54,8 +54,8 @@ pub(crate) async fn open(address: impl ToSocketAddrs + Copy) -> io::Result<TcpSt
 }
 
 /// Tries the addresses of a host in turn. Each attempt starts at a different address.
-async fn connect(address: impl ToSocketAddrs, attempt: usize) -> io::Result<TcpStream> {
-    let mut addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+async fn connect(addresses: &[SocketAddr], attempt: usize) -> io::Result<TcpStream> {
+    let mut addresses = addresses.to_vec();
     let first = attempt % addresses.len().max(1);
     addresses.rotate_left(first);
     TcpStream::connect(&addresses[..]).await
@@ -139,7 +139,7 @@ mod tests {
     #[tokio::test]
     async fn an_idle_connection_survives_all_lost_probes_but_the_last() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = open(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let stream = open(&[listener.local_addr().unwrap()]).await.unwrap();
         let socket = SockRef::from(&stream);
         let (idle, interval) = (socket.tcp_keepalive_time().unwrap(), socket.tcp_keepalive_interval().unwrap());
         let probes = socket.tcp_keepalive_retries().unwrap();

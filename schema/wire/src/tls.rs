@@ -11,6 +11,7 @@ mod tests;
 
 use std::{
     fmt, io,
+    net::SocketAddr,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
@@ -29,6 +30,7 @@ use tokio_rustls::{
     },
 };
 
+use crate::Resolver;
 pub use certificate::{Certificate, CertificateKind};
 pub use defects::{Defect, DefectKind};
 use files::{FileVersions, Loaded};
@@ -196,14 +198,25 @@ impl Tls {
     }
 }
 
-/// Connects to `host:port`, encrypted if `tls` is given.
+/// Connects to `host:port`, encrypted if `tls` is given. It uses the [global resolver](Resolver::global).
 pub async fn open(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
     open_within(address, tls, Duration::MAX).await
 }
 
 /// Like [`open`], with a timeout for the TCP connection alone. A host that accepts it is up, however slow its handshake.
 pub async fn open_within(address: &str, tls: Option<&Tls>, tcp_timeout: Duration) -> io::Result<Socket> {
-    let stream = tokio::time::timeout(tcp_timeout, crate::socket::open(address)).await??;
+    let resolved = Resolver::global().resolve(address, Resolver::TIMEOUT).await?;
+    open_resolved(address, &resolved, tls, tcp_timeout).await
+}
+
+/// Like [`open_within`], for an address that has been resolved.
+pub async fn open_resolved(
+    address: &str,
+    resolved: &[SocketAddr],
+    tls: Option<&Tls>,
+    tcp_timeout: Duration,
+) -> io::Result<Socket> {
+    let stream = tokio::time::timeout(tcp_timeout, crate::socket::open(resolved)).await??;
     match tls {
         Some(tls) => tls.connect(stream, host_of(address)).await,
         None => Ok(Socket::Plain(stream)),
@@ -211,7 +224,7 @@ pub async fn open_within(address: &str, tls: Option<&Tls>, tcp_timeout: Duration
 }
 
 /// The host of `host:port`, without the brackets and the zone of an IPv6 address.
-fn host_of(address: &str) -> &str {
+pub(crate) fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.split_once('%').map_or(host, |(host, _)| host)
@@ -219,7 +232,7 @@ fn host_of(address: &str) -> &str {
 
 impl Socket {
     /// The address of the other side.
-    pub fn peer_addr(&self) -> io::Result<std::net::SocketAddr> {
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Plain(stream) => stream.peer_addr(),
             Self::Encrypted(stream) => stream.get_ref().0.peer_addr(),

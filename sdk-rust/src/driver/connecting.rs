@@ -24,6 +24,7 @@ use tokio::{
     sync::{Notify, oneshot},
     time::sleep_until,
 };
+use wire::Resolver;
 
 use super::{Driver, Shared, complete, flush};
 use crate::{Completer, Error, deadline};
@@ -202,7 +203,7 @@ impl Gate {
     }
 
     /// Fails the calls whose deadlines have passed, and returns the next deadline.
-    fn expire(&self) -> Option<Instant> {
+    fn expire(&self, resolver: &Resolver) -> Option<Instant> {
         let (mut state, now) = (self.lock(), Instant::now());
         let late = state.waiting.iter().filter(|(_, waiting)| waiting.deadline <= now);
         let late: Vec<u64> = late.map(|(sequence, _)| *sequence).collect();
@@ -210,10 +211,13 @@ impl Gate {
         state.due = state.waiting.values().map(|waiting| waiting.deadline).min();
         let due = state.due;
         drop(state);
-        let error = Error::timeout(
-            "the call timed out while the client was still connecting to the cluster; nothing was sent. Check that a \
-             node is running and that the address is correct",
-        );
+        let cause = match resolver.any_problem() {
+            Some(problem) => format!("Cause: {problem}"),
+            None => "Check that a node is running and that the address is correct".to_owned(),
+        };
+        let error = Error::timeout(format!(
+            "the call timed out while the client was still connecting to the cluster; nothing was sent. {cause}"
+        ));
         expired.into_iter().for_each(|waiting| waiting.call.end(Err(error.clone())));
         due
     }
@@ -277,7 +281,7 @@ impl Driver {
         shared.config.load()?;
         let mut finding = pin!(shared.find_first_region());
         let (position, found) = loop {
-            let due = shared.gate.expire().unwrap_or_else(|| deadline::after(Duration::MAX));
+            let due = shared.gate.expire(&shared.config.resolver).unwrap_or_else(|| deadline::after(Duration::MAX));
             if shared.gate.is_deserted() {
                 return Err(Error::closed());
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dynamo::{ident::NodeId, layout::Layout};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use wire::Budget;
+use wire::{Budget, Resolver};
 
 use super::{
     refresh::fetch,
@@ -52,10 +52,22 @@ struct EndpointReply {
     distance_ms: u32,
 }
 
+/// Discovers the cluster, and looks up the names of its nodes. The first operations would otherwise spend their
+/// timeouts waiting for a slow name server.
+pub(crate) async fn find_cluster(config: &Config, followed: Option<&Layout>) -> Result<DiscoveredCluster, Error> {
+    config.endpoints.iter().for_each(|endpoint| config.resolver.start(endpoint));
+    let found = discover(config, followed).await?;
+    let is_observed = |id: NodeId| found.observed_addresses.iter().any(|(node, _)| *node == id);
+    let members = found.layout.members.iter().filter(|member| !is_observed(member.id));
+    let addresses: Vec<String> = members.flat_map(|member| member.addresses.clone()).collect();
+    config.resolver.prefetch(addresses).await;
+    Ok(found)
+}
+
 /// Requests the layout from the endpoints, in random order with staggered parallel attempts, until one responds. Then
 /// checks that the others belong to the same cluster. If the client already has a layout (`followed`), endpoints of
 /// other clusters are ignored.
-pub(crate) async fn find_cluster(config: &Config, followed: Option<&Layout>) -> Result<DiscoveredCluster, Error> {
+async fn discover(config: &Config, followed: Option<&Layout>) -> Result<DiscoveredCluster, Error> {
     let first = first_told(config, followed).await?;
     let mut observed_addresses = Vec::new();
     let is_at_home = is_at(&first.layout, first.node, &first.endpoint);
@@ -161,7 +173,7 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
 }
 
 /// The maximum duration of cluster discovery: the time to reach the last endpoint, get its response, fetch the layout
-/// and check the other endpoints.
+/// and check the other endpoints. DNS lookups do not count.
 pub(crate) fn connect_within(config: &Config) -> Duration {
     config.connect_timeout.saturating_mul(3).saturating_add(config.timeout)
 }
@@ -194,6 +206,10 @@ fn has_address(layout: &Layout, endpoint: &str) -> bool {
 /// Fetches the layout from an endpoint. Timeouts are retried, because a node that is up may be slow under load. Other
 /// errors are final.
 async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result<EndpointReply, Error> {
+    let began = Instant::now();
+    let resolved = config.resolver.resolve(&endpoint, Resolver::TIMEOUT).await;
+    resolved.map_err(|error| transport::unresolved(&endpoint, &error))?;
+    let until = until + began.elapsed();
     let ask = async |timeouts| -> Result<_, Error> {
         let (caller, budget) = (transport::Caller { timeouts, ..config.caller() }, Budget::new(REPLY_BYTES_MAX));
         let (connection, ..) = transport::connect(caller, std::slice::from_ref(&endpoint), None, &budget).await?;

@@ -116,6 +116,7 @@ pub(crate) struct Config {
     pub(crate) random_node: bool,
     pub(crate) credentials: Credentials,
     pub(crate) clock: ClusterClock,
+    pub(crate) resolver: wire::Resolver,
     /// The exporter of the client's own spans.
     #[cfg(feature = "traces")]
     pub(crate) traces_endpoint: Option<String>,
@@ -135,8 +136,8 @@ impl Config {
     }
 
     pub(crate) fn caller(&self) -> Caller<'_> {
-        let Self { name, credentials, clock, connect_timeout, .. } = self;
-        Caller { name, credentials, clock, connect_timeout: *connect_timeout, timeouts: 0 }
+        let Self { name, credentials, clock, resolver, connect_timeout, .. } = self;
+        Caller { name, credentials, clock, resolver, connect_timeout: *connect_timeout, timeouts: 0 }
     }
 }
 

@@ -145,7 +145,8 @@ fn the_error_comes_in_time_when_no_endpoint_ever_answers() {
     let address = silent.local_addr().unwrap().to_string();
     let time = Duration::from_millis(200);
     let builder = Client::builder().endpoints(&address).connect_timeout(time).timeout(time);
-    assert_eq!(builder.connect_within(), 4 * time);
+    let lookups = Duration::from_secs(42);
+    assert_eq!(builder.connect_within(), 4 * time + lookups);
     let began = Instant::now();
     let error = run(builder.connect()).unwrap_err();
     assert!(error.message().contains("no answer within 200ms"), "{error}");

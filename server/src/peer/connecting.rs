@@ -27,7 +27,7 @@ use schema::{
 };
 use store::wall_clock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wire::{ConnectionHandle, Limits};
+use wire::{ConnectionHandle, Limits, Resolver};
 
 use super::{Connector, LinkOwner, fit_records, links::Capabilities, timeouts::answer_within};
 use crate::{
@@ -99,6 +99,8 @@ pub enum ConnectError {
     /// The connection was refused, or ended at once.
     Refused(String),
     TimedOut,
+    /// The time ran out before the peer's name was resolved.
+    Unresolved(String),
     /// The peer rejected this node.
     RejectedByPeer(Failure),
     /// This node rejected the peer.
@@ -207,7 +209,20 @@ pub async fn open(
     let known = connector.membership.ring_snapshot();
     let Some(member) = known.layout().member(to) else { return Err(ConnectError::TimedOut) };
     let limit = if is_retry { RETRY_HANDSHAKE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
-    timeout(limit, open_to(connector, member, role)).await.unwrap_or(Err(ConnectError::TimedOut))
+    open_within(connector, member, role, limit).await
+}
+
+/// Like [`open_to`], with a timeout. A DNS lookup that outlasts it continues, and the next attempt uses its answer.
+pub async fn open_within(
+    connector: &Connector,
+    member: &Member,
+    role: Role,
+    limit: Duration,
+) -> Result<PeerConnection, ConnectError> {
+    timeout(limit, open_to(connector, member, role)).await.unwrap_or_else(|_| {
+        let problem = Resolver::global().problem(connector.membership.addresses_of(member));
+        Err(problem.map_or(ConnectError::TimedOut, ConnectError::Unresolved))
+    })
 }
 
 /// Connects to a member at any of its known addresses, and introduces this node.
@@ -458,6 +473,7 @@ impl ConnectError {
         match self {
             Self::Refused(why) => (DisconnectReason::Refused, why),
             Self::TimedOut => (DisconnectReason::Silent, "timed out".to_owned()),
+            Self::Unresolved(why) => (DisconnectReason::Silent, why),
             Self::RejectedByPeer(failure) | Self::PeerRejected(failure) => {
                 (DisconnectReason::Silent, failure.message.into_owned())
             }

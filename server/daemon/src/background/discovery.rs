@@ -17,6 +17,7 @@ use server::{
     },
 };
 use tokio::time::{sleep, timeout};
+use wire::Resolver;
 
 const LOG: &str = "server::peer::discovery";
 
@@ -32,6 +33,9 @@ const BUDGET_BYTES: usize = 1 << 20;
 
 /// How long a starting node waits for a peer to confirm its restart. It serves nothing meanwhile.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many names a starting node looks up meanwhile. Each lookup takes a thread.
+const LOOKUPS_MAX: usize = 64;
 
 /// Probes for unreachable members. Never returns.
 pub(crate) async fn discover_peers(connector: Arc<Connector>) {
@@ -84,6 +88,7 @@ pub(super) async fn probe(
     address: &str,
     secret: &Secret,
 ) -> Option<Result<HelloReply, Failure>> {
+    Resolver::global().prefetch([address]).await;
     timeout(PROBE_TIMEOUT, handshake(connector, address, secret)).await.ok()?
 }
 
@@ -97,8 +102,12 @@ pub(crate) async fn is_restart_confirmed(connector: &Connector) -> bool {
     let peers =
         layout.members.iter().filter(|member| member.id != membership.id && member.state == MemberState::Active);
     // The nodes of one zone may restart together.
-    let Some(peer) = peers.min_by_key(|member| Some(&member.zone) == zone) else { return false };
+    let Some(peer) = peers.clone().min_by_key(|member| Some(&member.zone) == zone) else { return false };
     let Some(process) = membership.known_peers.process_of(peer.id) else { return false };
+    // The workers need the other names next.
+    let members = [peer].into_iter().chain(peers);
+    members.flat_map(|member| &member.addresses).take(LOOKUPS_MAX).for_each(|name| Resolver::global().start(name));
+    Resolver::global().prefetch(&peer.addresses).await;
     let opened = timeout(CONFIRMATION_TIMEOUT, open_to(connector, peer, Role::PeerBulk)).await;
     matches!(opened, Ok(Ok(_))) && membership.known_peers.process_of(peer.id) == Some(process)
 }

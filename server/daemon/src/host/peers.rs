@@ -21,9 +21,10 @@ use schema::convert::{
 };
 use server::{
     membership::fetching::Source,
-    peer::connecting::{ConnectError, PeerConnection, open_to},
+    peer::connecting::{ConnectError, PeerConnection, open_within},
 };
 use tokio::time::timeout;
+use wire::Resolver;
 
 use super::NodeHost;
 
@@ -50,9 +51,8 @@ impl NodeHost {
         let ring = self.node.membership.ring_snapshot();
         let is_reached = ring.index_of(to.id).is_some_and(|at| ring.gauges(at).any(|it| it.health().is_reached()));
         let limit = if is_reached { CALL_TIMEOUT } else { HANDSHAKE_TIMEOUT };
-        let opened = timeout(limit, open_to(&self.node.connector, to, Role::PeerBulk)).await;
-        let connection =
-            Rc::new(opened.unwrap_or(Err(ConnectError::TimedOut)).map_err(|error| unreachable(to, &error))?);
+        let opened = open_within(&self.node.connector, to, Role::PeerBulk, limit).await;
+        let connection = Rc::new(opened.map_err(|error| unreachable(to, &error))?);
         self.connections.borrow_mut().insert(to.id, Rc::clone(&connection));
         Ok(connection)
     }
@@ -230,6 +230,7 @@ impl Peers for NodeHost {
     }
 
     async fn accepts_connections(&self, member: &Member) -> bool {
+        Resolver::global().prefetch(&member.addresses).await;
         let addresses = member.addresses.iter().map(|address| timeout(PROBE_TIMEOUT, wire::open(address, None)));
         join_all(addresses).await.iter().any(|probe| matches!(probe, Ok(Ok(_))))
     }
@@ -242,7 +243,7 @@ impl Peers for NodeHost {
 /// The error for a failed connection: the request was certainly not executed.
 fn unreachable(to: &Member, error: &ConnectError) -> Failure {
     let why = match error {
-        ConnectError::Refused(why) => why,
+        ConnectError::Refused(why) | ConnectError::Unresolved(why) => why,
         ConnectError::TimedOut => "timed out",
         ConnectError::RejectedByPeer(failure) | ConnectError::PeerRejected(failure) => &failure.message,
     };

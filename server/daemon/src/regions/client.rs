@@ -36,6 +36,7 @@ use tokio::{
     sync::OnceCell,
     time::{Instant, timeout, timeout_at},
 };
+use wire::Resolver;
 
 /// The connection timeout: enough for the TCP, TLS and `hello` handshakes with the other side of the world.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,13 +90,24 @@ impl RegionClient {
 
     pub(crate) async fn call(&self, to: Target<'_>, call: &Call, limit: Duration) -> Result<Response, Failure> {
         match to {
-            Target::Region(region) => self.send(Callee::Region(region.id), self.open_region(region), call, limit).await,
+            Target::Region(region) => {
+                // An operator's request to a ring that is not linked yet is not retried.
+                if region.id == RegionId::default() {
+                    Resolver::global().prefetch(addresses_of(region)).await;
+                }
+                let timed_out = || connecting_timed_out(addresses_of(region));
+                self.send(Callee::Region(region.id), self.open_region(region), timed_out, call, limit).await
+            }
             Target::Node(index) => {
                 let layout = self.connector.membership.layout();
                 let member = layout.member(index).ok_or_else(|| unavailable("the node is not in the ring"))?;
-                self.send(Callee::Node(member.id), self.open_member(member), call, limit).await.map_err(|failure| {
-                    Failure { message: format!("node {}: {}", member.name, failure.message).into(), ..failure }
-                })
+                let timed_out = || connecting_timed_out(&member.addresses);
+                self.send(Callee::Node(member.id), self.open_member(member), timed_out, call, limit).await.map_err(
+                    |failure| Failure {
+                        message: format!("node {}: {}", member.name, failure.message).into(),
+                        ..failure
+                    },
+                )
             }
         }
     }
@@ -108,8 +120,9 @@ impl RegionClient {
         target: ClusterVersion,
     ) -> Result<(), Failure> {
         let exchange = async {
+            Resolver::global().prefetch(addresses_of(region)).await;
             let connecting = timeout(CONNECT_TIMEOUT, self.open_region(region)).await;
-            let (client, _connection) = connecting.map_err(|_| unavailable("connecting timed out"))??;
+            let (client, _connection) = connecting.map_err(|_| connecting_timed_out(addresses_of(region)))??;
             let mut request = client.finalize_request();
             request.get().set_step(step.into());
             request.get().set_version(target.0);
@@ -144,13 +157,14 @@ impl RegionClient {
         &self,
         callee: Callee,
         open: impl Future<Output = Result<Connection, Failure>>,
+        timed_out: impl FnOnce() -> Failure,
         call: &Call,
         limit: Duration,
     ) -> Result<Response, Failure> {
         let (slot, began) = (self.slot(callee), Instant::now());
         let exchange = async {
             let connecting = timeout(CONNECT_TIMEOUT.min(limit), slot.connection.get_or_init(|| Box::pin(open)));
-            let connected = connecting.await.map_err(|_| unavailable("connecting timed out"))?;
+            let connected = connecting.await.map_err(|_| timed_out())?;
             let (client, CloseOnDrop(connection)) = connected.as_ref().map_err(Failure::clone)?;
             let mut request = client.call_request();
             request.get().set_request(&call.encode());
@@ -273,6 +287,17 @@ fn candidates<'r>(region: &'r Region, own: &[Member], offset: usize) -> Vec<&'r 
     };
     addresses.retain(|address| region.endpoints.contains(address) || !is_own(address));
     addresses
+}
+
+fn addresses_of(region: &Region) -> impl Iterator<Item = &String> {
+    region.endpoints.iter().chain(&region.ring.addresses)
+}
+
+fn connecting_timed_out<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Failure {
+    match Resolver::global().problem(addresses) {
+        Some(problem) => unavailable(format!("connecting timed out: {problem}")),
+        None => unavailable("connecting timed out"),
+    }
 }
 
 fn unavailable(why: impl ToString) -> Failure {
