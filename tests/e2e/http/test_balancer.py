@@ -1,5 +1,5 @@
-"""Three nodes behind a load balancer, for callers that keep their connections: none of their requests fails while one node is killed and
-another one drains."""
+"""Three nodes behind a load balancer, for callers that keep their connections: while one node is killed and another one drains, only
+the writes that the killed node had been sent fail."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ pytestmark = pytest.mark.long
 ROUNDS = 2
 CALLERS = 6
 DONE_WITH_RISK = 5
+BAD_GATEWAY = 502
 TIMEOUT_SECONDS = 120
 
 # The lines of the manual, with this test's addresses.
@@ -77,14 +78,24 @@ class Caller(threading.Thread):
     def __init__(self, number: int, port: int, stop: threading.Event) -> None:
         super().__init__(daemon=True)
         self.number, self.port, self.stop = number, port, stop
-        self.done, self.failed = 0, ""
+        self.done, self.failed, self.in_doubt = 0, "", 0
 
     def run(self) -> None:
         connection = HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_SECONDS)
         while not self.stop.is_set() and not self.failed:
             path, value = f"/v1/buckets/b/keys/{self.number}-{self.done % 50}?level=quorum&timeout=30s", str(self.done)
             try:
-                written, read = ask(connection, "PUT", path, value), ask(connection, "GET", path)
+                written = ask(connection, "PUT", path, value)
+            except (OSError, HTTPException):
+                written = (BAD_GATEWAY, b"")
+            if written[0] == BAD_GATEWAY:
+                self.in_doubt += 1
+                # The write may still take effect, so its key is not used again.
+                self.number += CALLERS
+                connection.close()
+                continue
+            try:
+                read = ask(connection, "GET", path)
             except OSError as error:
                 self.failed = f"{self.done}: {error!r}"
                 return
@@ -93,7 +104,7 @@ class Caller(threading.Thread):
             self.done += 1
 
 
-def test_no_request_fails_while_a_node_is_killed_and_another_one_drains(nodes, front) -> None:
+def test_only_writes_in_flight_fail_while_a_node_is_killed_and_another_one_drains(nodes, front) -> None:
     stop = threading.Event()
     callers = [Caller(number, front, stop) for number in range(CALLERS)]
     for caller in callers:
@@ -126,6 +137,8 @@ def test_no_request_fails_while_a_node_is_killed_and_another_one_drains(nodes, f
     for caller in callers:
         caller.join()
     assert [caller.failed for caller in callers] == [""] * CALLERS
+    # A caller has one write in flight, and the balancer may have a second, idle connection to the killed node.
+    assert max(caller.in_doubt for caller in callers) <= 2 * ROUNDS
 
 
 @pytest.mark.parametrize("nodes", ["tls"], indirect=True)

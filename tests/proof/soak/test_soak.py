@@ -88,12 +88,10 @@ GAUGES += ("region_queue_bytes", "reap_audit_age_seconds")
 
 
 class Proxy(HAProxy):
-    """The manual's configuration, adjusted for the checker and for a busy machine."""
+    """The manual's configuration, adjusted for a busy machine."""
 
     def __init__(self, servers, ca):
         super().__init__(servers, ca=ca)
-        # A repeated write would be a new write, of which the history knows nothing.
-        self._configuration += "    http-request disable-l7-retry unless METH_GET\n"
         # Fewer TLS handshakes. Slower health checks also let more writes reach a stalled node.
         self._configuration += "    http-reuse always\n"
         self._configuration = re.sub(r"inter \S+", "inter 3s", self._configuration)
