@@ -238,6 +238,16 @@ impl Socket {
             Self::Encrypted(stream) => stream.get_ref().0.peer_addr(),
         }
     }
+
+    /// Whether the input that was read so far ends with TLS's `close_notify`.
+    pub fn has_received_close_notify(&mut self) -> bool {
+        let Self::Encrypted(stream) = self else { return false };
+        let state = match &mut **stream {
+            TlsStream::Client(stream) => stream.get_mut().1.process_new_packets(),
+            TlsStream::Server(stream) => stream.get_mut().1.process_new_packets(),
+        };
+        state.is_ok_and(|state| state.peer_has_closed())
+    }
 }
 
 impl From<TcpStream> for Socket {

@@ -136,7 +136,7 @@ async fn serve(
     });
     let mut builder = Builder::new(LocalExecutor);
     // No `pipeline_flush`: it removes back pressure, and withholds a response while any input is buffered. With `half_close` a caller that
-    // shuts down its sending side still gets its response.
+    // shuts down its sending side still gets a response, which for a write without a deadline is a refusal.
     builder
         .http1()
         .timer(TokioTimer::new())

@@ -28,6 +28,9 @@ const HANDSHAKE_GAP_MAX: Duration = Duration::from_secs(1);
 /// hide a second one.
 const SLACK_BYTES: u64 = 16;
 
+/// A shorter silence can't hide a request that its client gave up on: Linux waits twice as long before it retransmits.
+const SILENCE_MIN: Duration = Duration::from_millis(100);
+
 /// The arrival time of some input. Waits that do not overlap a stall are ignored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
@@ -46,7 +49,11 @@ pub(super) struct Arrivals {
     is_waiting: bool,
     /// Whether the last read left part of the delayed input behind, which then shares its arrival.
     is_mid_backlog: bool,
-    read_bytes: u64,
+    pub(super) read_bytes: u64,
+    /// When input was last read, or else when the client connected.
+    read_at: Instant,
+    /// Whether input has arrived after a silence, in which the network may have delayed it.
+    pub(super) has_resumed: bool,
     last: Arrival,
     /// From connecting until the end of the TLS handshake. Cleared by the first response.
     handshake: Option<Range<Instant>>,
@@ -62,6 +69,8 @@ impl Arrivals {
             is_waiting: false,
             is_mid_backlog: false,
             read_bytes: 0,
+            read_at: connected,
+            has_resumed: false,
             last: Arrival { earliest: connected, latest: connected, offset: 0 },
             handshake: None,
         }
@@ -96,6 +105,8 @@ impl Arrivals {
             }
             self.is_mid_backlog = has_backlog;
             self.read_bytes += bytes as u64;
+            self.has_resumed |= now.saturating_duration_since(self.read_at) >= SILENCE_MIN;
+            self.read_at = now;
         }
         self.unread_since = if has_backlog { arrival.earliest } else { now };
         self.is_waiting = result.is_pending() && !has_backlog;

@@ -11,14 +11,8 @@ pub(crate) enum Bug {
     DeadlineOnlyOnArrival,
     /// A client's disconnect cancels a write only after a stall of this node.
     HangUpNeedsStall,
-    /// Every client that half-closes its connection is assumed to have given up.
+    /// A client that half-closes its connection is assumed to have given up, even before its deadline.
     HalfCloseIsHangUp,
-    /// An old `Date` header rejects a write even though the connection is still open.
-    DateWithoutHangUp,
-    /// `Date` is compared with the default timeout if the request sets none.
-    DateWithoutTimeout,
-    /// `Date` is treated as exact, although it is rounded to seconds.
-    DateIgnoresResolution,
 }
 
 #[cfg(test)]

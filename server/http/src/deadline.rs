@@ -13,12 +13,12 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use axum::http::{HeaderMap, HeaderName, header::DATE, request::Parts};
-use tokio::time::{sleep, timeout};
+use axum::http::{HeaderMap, HeaderName, Version, request::Parts};
+use tokio::{task::yield_now, time::timeout};
 
 use super::{
     arrival::Arrival,
-    lateness::{DATE_RESOLUTION, Late, Timing},
+    lateness::{Late, Timing},
     problem::Problem,
     router::Connection,
 };
@@ -27,54 +27,37 @@ use server::process::clock::wall_ms;
 
 const DEADLINE: HeaderName = HeaderName::from_static("quorate-deadline");
 
-/// How long to wait for the FIN of a client that may have given up. After packet loss, the FIN can arrive a round trip
-/// and a delayed ACK later than the request.
-const FIN_WAIT: Duration = Duration::from_millis(100);
-
 /// The time limits of a write request.
 #[derive(Debug)]
 pub(super) struct Deadline {
     timeout: Option<Duration>,
     absolute: Option<SystemTime>,
-    date_age: Option<Duration>,
     /// How long the request waited while the node compared its clock with its peers'. This counts as a stall.
     held: Duration,
     /// When the request's last step began. An earlier stall was charged to that step, and is not charged to the next.
     step_began: Cell<Option<Instant>>,
     arrived: Instant,
-    arrived_earliest: Instant,
 }
 
 impl Deadline {
     /// Computes the deadline of a request whose body has been read.
     pub(super) async fn of(connection: &Connection, head: &Parts, timeout: Option<Duration>) -> Result<Self, Problem> {
         let arrival = *head.extensions.get::<Arrival>().expect("the connection dates every request that may write");
-        let date = head.headers.get(DATE).and_then(|date| parse_time(date.to_str().ok()?));
         let absolute = absolute(&head.headers)?;
+        let arrived = connection.socket.estimate_arrival(head, arrival);
         let mut held = Duration::ZERO;
-        if absolute.is_some() || date.is_some() {
+        if absolute.is_some() {
             let began = Instant::now();
             connection.worker.clock_settled().await;
             held = began.elapsed();
+        } else {
+            connection.socket.wait_for_hang_up().await;
         }
-        let deadline = Self {
-            timeout,
-            absolute,
-            held,
-            step_began: Cell::new(None),
-            date_age: date.map(|date| cluster_time().duration_since(date).unwrap_or_default()),
-            arrived: connection.socket.estimate_arrival(head, arrival),
-            arrived_earliest: arrival.earliest,
-        };
-        if let Some(age) = deadline.date_age {
-            // If the client's clock is behind, all its requests look equally old, so only the first waits for a FIN.
-            let is_older = age > connection.date_age.replace(age) + DATE_RESOLUTION;
-            let timing = deadline.timing(connection);
-            if is_older && timing.is_past_date() && !timing.is_closed {
-                sleep(FIN_WAIT).await;
-            }
+        if head.version >= Version::HTTP_2 {
+            // Hyper drops a request whose stream the client has reset, but checks that only while the request waits.
+            yield_now().await;
         }
-        Ok(deadline)
+        Ok(Self { timeout, absolute, held, step_began: Cell::new(None), arrived })
     }
 
     /// When a step that starts now must end.
@@ -133,14 +116,11 @@ impl Deadline {
 
     fn timing(&self, connection: &Connection) -> Timing {
         let Connection { worker, socket, .. } = connection;
-        let is_closed = socket.is_read_closed();
         Timing {
             timeout: self.timeout,
             until_deadline: self.absolute.map(|end| end.duration_since(cluster_time()).unwrap_or_default()),
-            date_age: self.date_age,
             stalled: worker.longest_stall_since(self.arrived).max(self.held),
-            is_delayed: is_closed && worker.has_delayed(self.arrived_earliest),
-            is_closed,
+            is_closed: socket.is_read_closed(),
         }
     }
 }
@@ -197,6 +177,8 @@ fn reason(late: Late) -> &'static str {
     match late {
         Late::Stalled => "the request timed out while this node was stalled",
         Late::PastDeadline => "the request's Quorate-Deadline has passed, by the cluster's clock",
-        Late::Abandoned => "the request was delayed, and the client has closed its side of the connection",
+        Late::Abandoned => {
+            "the client has closed its side of the connection without sending a Quorate-Deadline, so it may have given up"
+        }
     }
 }

@@ -6,9 +6,6 @@ use std::time::Duration;
 use super::bug::Bug;
 use admin::client::HTTP_TIMEOUT;
 
-/// The resolution of the `Date` header, which is rounded down to whole seconds.
-pub(super) const DATE_RESOLUTION: Duration = Duration::from_secs(1);
-
 /// The timing of a write request at one moment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timing {
@@ -16,13 +13,9 @@ pub(super) struct Timing {
     pub(super) timeout: Option<Duration>,
     /// The time left until the `Quorate-Deadline` header's deadline; zero once it has passed.
     pub(super) until_deadline: Option<Duration>,
-    /// The age of the `Date` header when the request had been fully received.
-    pub(super) date_age: Option<Duration>,
     /// The longest time that the request waited during a stall of this node.
     pub(super) stalled: Duration,
-    /// True if the request may have waited through a stall that is long enough for clients to give up.
-    pub(super) is_delayed: bool,
-    /// True if the client has half-closed the connection. It may still be waiting for the response.
+    /// True if the client has closed its side of the connection. Only a deadline shows that it is still waiting.
     pub(super) is_closed: bool,
 }
 
@@ -36,10 +29,8 @@ pub(super) enum Late {
 impl Timing {
     /// How long the write's next step may take.
     pub(super) fn budget(&self) -> Result<Duration, Late> {
-        let is_dated = self.is_past_date() && !Bug::HangUpNeedsStall.is_on();
-        if self.is_closed && (self.is_delayed || is_dated || Bug::HalfCloseIsHangUp.is_on())
-            || is_dated && Bug::DateWithoutHangUp.is_on()
-        {
+        let is_hang_up = self.is_closed && (self.until_deadline.is_none() || Bug::HalfCloseIsHangUp.is_on());
+        if is_hang_up && !(Bug::HangUpNeedsStall.is_on() && self.stalled.is_zero()) {
             return Err(Late::Abandoned);
         }
         let stalled = if Bug::TimeoutIgnoresStall.is_on() { Duration::ZERO } else { self.stalled };
@@ -50,13 +41,6 @@ impl Timing {
             Some(until_deadline) if !Bug::DeadlineOnlyOnArrival.is_on() => Ok(left.min(until_deadline)),
             Some(_) | None => Ok(left),
         }
-    }
-
-    /// Whether `Date` indicates that the timeout has passed. A client's slow clock looks the same.
-    pub(super) fn is_past_date(&self) -> bool {
-        let timeout = self.timeout.or(Bug::DateWithoutTimeout.is_on().then_some(HTTP_TIMEOUT));
-        let resolution = if Bug::DateIgnoresResolution.is_on() { Duration::ZERO } else { DATE_RESOLUTION };
-        self.date_age.zip(timeout).is_some_and(|(age, timeout)| age >= timeout + resolution)
     }
 }
 
@@ -72,20 +56,16 @@ mod tests {
         let ms = Duration::from_millis;
         let open = Timing { timeout: Some(ms(500)), ..Timing::default() };
         let closed = Timing { is_closed: true, ..open };
-        let dated = Timing { date_age: Some(ms(60_000)), ..closed };
         vec![
             (Timing { stalled: ms(500), ..open }, Err(Late::Stalled), Some(Bug::TimeoutIgnoresStall)),
             (Timing { stalled: ms(2_000), timeout: None, ..open }, Err(Late::Stalled), None),
-            (Timing { stalled: ms(499), is_delayed: true, ..open }, Ok(ms(1)), None),
+            (Timing { stalled: ms(499), ..open }, Ok(ms(1)), None),
             (Timing { until_deadline: Some(ms(0)), ..open }, Err(Late::PastDeadline), Some(Bug::DeadlineIgnored)),
             (Timing { until_deadline: Some(ms(1)), ..open }, Ok(ms(1)), Some(Bug::DeadlineOnlyOnArrival)),
             (Timing { until_deadline: Some(ms(900)), ..open }, Ok(ms(500)), None),
-            (closed, Ok(ms(500)), Some(Bug::HalfCloseIsHangUp)),
-            (Timing { is_delayed: true, ..closed }, Err(Late::Abandoned), None),
-            (Timing { date_age: Some(ms(1_500)), ..closed }, Err(Late::Abandoned), Some(Bug::HangUpNeedsStall)),
-            (Timing { date_age: Some(ms(1_499)), ..closed }, Ok(ms(500)), Some(Bug::DateIgnoresResolution)),
-            (Timing { is_closed: false, ..dated }, Ok(ms(500)), Some(Bug::DateWithoutHangUp)),
-            (Timing { timeout: None, ..dated }, Ok(ms(2_000)), Some(Bug::DateWithoutTimeout)),
+            (closed, Err(Late::Abandoned), Some(Bug::HangUpNeedsStall)),
+            (Timing { until_deadline: Some(ms(900)), ..closed }, Ok(ms(500)), Some(Bug::HalfCloseIsHangUp)),
+            (Timing { until_deadline: Some(ms(0)), ..closed }, Err(Late::PastDeadline), None),
         ]
     }
 

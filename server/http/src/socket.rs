@@ -17,12 +17,25 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-use super::arrival::{Arrival, Arrivals, tcp_stream};
+use super::{
+    arrival::{Arrival, Arrivals, tcp_stream},
+    tcp_info::acknowledge_now,
+};
 use wire::Socket;
 
 /// Input is discarded until none has arrived for this long, and at most for [`LINGER_MAX`].
 const LINGER_IDLE: Duration = Duration::from_millis(250);
 const LINGER_MAX: Duration = Duration::from_secs(3);
+
+/// A hang-up gets this long in addition to a round trip, for queues and relays on its way.
+const HANG_UP_SLACK: Duration = Duration::from_millis(2);
+
+/// The longest wait for a hang-up: a round trip around the earth.
+const HANG_UP_WAIT_MAX: Duration = Duration::from_millis(400);
+
+/// The wait repeats while more input arrives, as it does if several HTTP/2 requests were delayed. Slow start doubles the
+/// input with each round trip, so a few are enough.
+const HANG_UP_ROUNDS_MAX: u32 = 4;
 
 pub(super) struct LingeringSocket {
     socket: Rc<RefCell<Socket>>,
@@ -51,12 +64,36 @@ impl SocketState {
         self.arrivals.borrow().estimate(&socket.borrow(), head, arrival)
     }
 
-    /// Whether the client has closed its side. It may still wait for a response, so this alone does not cancel a request.
+    /// Whether the client has closed its side, with a FIN or with TLS's `close_notify`.
     pub(super) fn is_read_closed(&self) -> bool {
         let Some(socket) = self.socket.upgrade() else { return true };
-        let socket = socket.borrow();
+        let mut socket = socket.borrow_mut();
+        if socket.has_received_close_notify() {
+            return true;
+        }
         let readiness = tcp_stream(&socket).ready(Interest::READABLE).now_or_never();
         readiness.is_some_and(|readiness| readiness.ok().is_none_or(|readiness| readiness.is_read_closed()))
+    }
+
+    /// Waits for a FIN or an HTTP/2 reset that may be following a request which the network has delayed. After packet
+    /// loss, the client's kernel retransmits one segment, and sends the rest only when that is acknowledged.
+    ///
+    /// A delayed request ends a silence on its connection, so a busy connection does not wait.
+    pub(super) async fn wait_for_hang_up(&self) {
+        if !self.arrivals.borrow().has_resumed {
+            return;
+        }
+        for _ in 0..HANG_UP_ROUNDS_MAX {
+            let Some(socket) = self.socket.upgrade().filter(|_| !self.is_read_closed()) else { return };
+            let round_trip = acknowledge_now(tcp_stream(&socket.borrow()));
+            drop(socket);
+            let read_bytes = self.arrivals.borrow().read_bytes;
+            sleep((round_trip + HANG_UP_SLACK).min(HANG_UP_WAIT_MAX)).await;
+            if self.arrivals.borrow().read_bytes == read_bytes {
+                break;
+            }
+        }
+        self.arrivals.borrow_mut().has_resumed = false;
     }
 }
 

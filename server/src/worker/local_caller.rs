@@ -114,11 +114,6 @@ impl WorkerHandle {
         Duration::from_millis(node.stalls.log(self.0.number).longest_ms(node.clock.tick_of(arrived), self.0.now()))
     }
 
-    /// Whether such a request has waited in a stall that was long enough for its caller to give up.
-    pub fn has_delayed(&self, arrived: Instant) -> bool {
-        !self.longest_stall_since(arrived).is_zero() && self.0.has_delayed(arrived.elapsed())
-    }
-
     /// Since when input may have been waiting for this worker: the start of a stall that has just ended, or else now.
     pub fn backlog_start(&self) -> Instant {
         let node = &self.0.node;

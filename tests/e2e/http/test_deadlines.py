@@ -132,7 +132,7 @@ def test_every_route_refuses_a_past_or_malformed_deadline(node: Node) -> None:
 @pytest.mark.usefixtures("keys")
 def test_every_route_serves_a_half_closing_client_in_time(node: Node) -> None:
     for method, path, body in WRITES:
-        headers = {DEADLINE: time.time() + 60, "Date": formatdate(usegmt=True)}
+        headers = {DEADLINE: time.time() + 60}
         connection = send(node.http_port, request(method, f"{path}timeout=30s", body, headers))
         connection.shutdown(socket.SHUT_WR)
         assert last_status(connection) in (200, 204), path
@@ -197,22 +197,14 @@ def test_a_slow_body_counts_against_the_deadline_but_not_the_timeout(
     assert list(map(last_status, connections)) == [408, 204]
 
 
-@pytest.mark.parametrize(
-    ("query", "closes", "expected"),
-    [("timeout=30s", True, 408), ("timeout=30s", False, 204), ("", True, 204)],
-)
-def test_an_old_date_needs_a_hang_up_and_a_timeout(node: Node, query: str, closes: bool, expected: int) -> None:
-    data = request(
-        "PUT",
-        f"{KEYS}/dated?{query}",
-        b"v",
-        {"Date": formatdate(time.time() - 3600, usegmt=True)},
-    )
-    connection = send(node.http_port)
-    connection.sendall(data, socket.MSG_MORE if closes else 0)
-    if closes:
+@pytest.mark.usefixtures("unchanged")
+def test_every_route_refuses_a_client_that_has_closed_its_side_without_a_deadline(node: Node) -> None:
+    for method, path, body in WRITES:
+        connection = send(node.http_port)
+        # The request leaves together with the FIN.
+        connection.sendall(request(method, f"{path}timeout=30s", body), socket.MSG_MORE)
         connection.shutdown(socket.SHUT_WR)
-    assert last_status(connection) == expected
+        assert last_status(connection) == 408, path
 
 
 @pytest.mark.usefixtures("unchanged")

@@ -29,9 +29,11 @@ def head(method: str, key: str, more: str = "") -> bytes:
     return f"{method} {KEYS}/{key} HTTP/1.1\r\nHost: localhost\r\n{more}\r\n".encode()
 
 
+# A client that half-closes needs a deadline.
+PUT = head("PUT", "a", "Content-Length: 1\r\nQuorate-Deadline: 2100-01-01T00:00:00Z\r\n")
 REQUESTS = {
-    "empty line after the body": (head("PUT", "a", "Content-Length: 1\r\n") + b"v\r\n", 204),
-    "start of the next request": (head("PUT", "a", "Content-Length: 1\r\n") + b"vGET /", 204),
+    "empty line after the body": (PUT + b"v\r\n", 204),
+    "start of the next request": (PUT + b"vGET /", 204),
     "space in the key": (head("GET", "a b"), 400),
     "long key": (head("GET", "k" * 70_000), 414),
     "many headers": (head("GET", "a", "X: 1\r\n" * 150), 431),
