@@ -163,7 +163,7 @@ const EXPIRING = [TTL, EXPIRY];
 
 export const CALL_OPTIONS = new OptionNames(CALL, [LEVELS]);
 export const GET_OPTIONS = new OptionNames(`${CALL} renewMs`, [LEVELS]);
-export const VIEW_OPTIONS = new OptionNames(`${CALL} bigint`, [LEVELS]);
+export const VIEW_OPTIONS = new OptionNames(`${CALL} bigint numbers`, [LEVELS]);
 export const WAIT_OPTIONS = new OptionNames('timeoutMs signal', []);
 export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs expiresAt`, [...WRITE, ...EXPIRING]);
 export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, [...WRITE, PART]);

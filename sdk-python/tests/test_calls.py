@@ -4,7 +4,6 @@ What every client must do is in the repository's `tests/clients/scenarios/`.
 
 from __future__ import annotations
 
-import array
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -23,19 +22,13 @@ def found(answer: Found | quorate.Absent | quorate.QuorateError | None) -> Found
 
 @pytest.mark.parametrize(
     "value",
-    ["text", "ü", b"bytes", bytearray(b"array"), memoryview(b"view")[1:], memoryview(b"every other")[::2], b"", ""],
+    ["text", "ü", b"bytes", bytearray(b"array"), memoryview(b"view")[1:], b"", ""],
 )
-def test_keys_and_values_are_anything_bytes_like(db: Client, key: str, value: Any) -> None:
+def test_keys_and_values_are_text_or_bytes(db: Client, key: str, value: Any) -> None:
     expected = value.encode() if isinstance(value, str) else bytes(value)
     db.put(key, value)
     assert found(db.get(key.encode())).value == expected
     assert found(db.get(memoryview(key.encode()))).value == expected
-
-
-def test_a_buffer_of_other_items_is_its_bytes(db: Client, key: str) -> None:
-    numbers = array.array("i", [1, 2, 3])
-    db.put(key, numbers)
-    assert found(db.get(key)).value == numbers.tobytes()
 
 
 def test_siblings_say_what_they_are(db: Client, key: str) -> None:

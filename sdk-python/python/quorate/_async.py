@@ -571,7 +571,7 @@ class _AsyncKeyspace(Generic[T]):
 class AsyncBucket(_AsyncKeyspace[T]):
     """A namespace of keys, with default options for its calls. Created by `AsyncClient.bucket`.
 
-    Keys and values are `str` (encoded as UTF-8) or bytes-like objects, and results are `bytes`. With a codec, values are
+    Keys and values are `str` (encoded as UTF-8) or bytes-like (not arrays), and results are `bytes`. With a codec, values are
     of its type instead: `AsyncBucket[Product]`. Times are seconds or a `timedelta`. Options that a call omits come from
     the bucket:
 

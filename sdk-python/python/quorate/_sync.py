@@ -531,7 +531,7 @@ class _Keyspace(Generic[T]):
 class Bucket(_Keyspace[T]):
     """A namespace of keys, with default options for its calls. Created by `Client.bucket`.
 
-    Keys and values are `str` (encoded as UTF-8) or bytes-like objects, and results are `bytes`. With a codec, values are
+    Keys and values are `str` (encoded as UTF-8) or bytes-like (not arrays), and results are `bytes`. With a codec, values are
     of its type instead: `Bucket[Product]`. Times are seconds or a `timedelta`. Options that a call omits come from
     the bucket:
 

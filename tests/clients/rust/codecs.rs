@@ -88,3 +88,15 @@ fn a_group_has_typed_items() {
         assert_eq!((prices.value_of(&found).unwrap(), prices.decode(b"7").unwrap()), (420, 7));
     });
 }
+
+#[test]
+fn an_update_keeps_the_fields_that_a_struct_does_not_know() {
+    let cluster = Cluster::start(1);
+    run(async {
+        let raw = cluster.client().await.bucket("products");
+        let stored = |price| format!(r#"{{"name":"","parts":[],"price":{price},"tax":0.12345678901234567890}}"#);
+        raw.put("tea", stored(1)).await.unwrap();
+        raw.json::<Product>().update("tea", |_| Product { price: 2, ..Product::default() }).await.unwrap();
+        assert_eq!(raw.text().get_value("tea").await.unwrap(), Some(stored(2)));
+    });
+}
