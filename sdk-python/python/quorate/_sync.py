@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import warnings
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -931,7 +930,8 @@ class Client(Bucket[bytes]):
 
         `conflict_rule` and `level` are stored in the cluster, and only those that are given are compared. If the bucket
         has other properties, this raises `ConflictError`. Creating a bucket needs the `owner` permission.
-        A bucket can't store `"each_quorum"`. It gets `"quorum"`, with a warning, and only the returned handle has the level.
+        A bucket can't store `"each_quorum"` or `"atomic"`: set them on the client. The call fails until every node has
+        confirmed a strong bucket.
 
         The storage options are applied to an existing bucket too. `max_bytes` is its quota on each node, as a number or a
         size such as `"2GiB"`; an operator's lower quota still applies. With `when_full="evict"`, nodes delete entries to
@@ -946,13 +946,8 @@ class Client(Bucket[bytes]):
         retention = None if feed is None else str(feed.total_seconds() if isinstance(feed, timedelta) else feed)
         protection = None if deletion_protection is None else str(deletion_protection).lower()
         bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention, protection)
-        if level == "each_quorum":
-            warnings.warn(
-                f"the bucket {name} can't store the level each_quorum, and has quorum instead. Only the returned handle "
-                "waits for other regions; set each_quorum on every client that writes to the bucket",
-                stacklevel=2,
-            )
-        return bucket
+        # The bucket has this level now. On the handle, it would turn off a client's each_quorum.
+        return self.bucket(name, codec=codec, resolver=resolver, **defaults) if level == "quorum" else bucket
 
     def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:
         """Lists the buckets that have properties of their own, evict or compress. It reads no keys, so it omits all other buckets."""

@@ -56,7 +56,8 @@ fn many_workers_ensure_buckets_at_once_beside_staged_changes_and_a_dead_node() {
 
         cluster.kill(&[0]).expect("it is killed");
         assert_eq!(start_workers(&cluster, |_| "names".into()).await, 0);
-        assert_eq!(start_workers(&cluster, |number| format!("late-{}", number % 2)).await, 2);
+        let late = worker(&cluster).ensure_bucket("late").level(Level::All).await;
+        late.expect("a majority is enough");
     });
 }
 
@@ -64,8 +65,9 @@ fn many_workers_ensure_buckets_at_once_beside_staged_changes_and_a_dead_node() {
 #[ignore = "long"]
 fn workers_ensure_buckets_while_a_node_hangs() {
     let cluster = LocalCluster::start(3).expect("a cluster");
-    cluster.pause(&[0]).expect("it hangs");
     run(async { assert_eq!(start_workers(&cluster, |number| format!("own-{number}")).await, WORKERS) });
+    cluster.pause(&[0]).expect("it hangs");
+    run(async { assert_eq!(start_workers(&cluster, |number| format!("own-{number}")).await, 0) });
 }
 
 #[test]
@@ -75,7 +77,9 @@ fn a_node_that_missed_a_new_strong_bucket_refuses_its_writes() {
     run(async {
         let db = worker(&cluster);
         cluster.partition(&[&[0, 1], &[2]], 0).expect("n3 is cut off");
-        let names = db.ensure_bucket("names").conflict_rule(ConflictRule::Strong).await.expect("a majority is enough");
+        let refused = db.ensure_bucket("names").conflict_rule(ConflictRule::Strong).await.expect_err("n3 is away");
+        assert!(refused.maybe_applied());
+        let names = db.bucket("names");
         cluster.partition(&[&[0, 1], &[2]], 1).expect("the client changes sides");
         // Under the default rule, n3 would accept this by itself.
         let put = names.put("ann", "value").level(Level::One).timeout(Duration::from_secs(5)).await;
