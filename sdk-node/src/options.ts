@@ -337,6 +337,8 @@ export interface ClientOptions {
   readonly token?: string | undefined;
   /** The path of a file that contains the token. The file may change while the client is running. */
   readonly tokenFile?: string | undefined;
+  /** Lets the client send its token without TLS to nodes that are not on loopback. */
+  readonly insecure?: boolean | undefined;
   /**
    * An OpenTelemetry collector, such as `http://127.0.0.1:4318`. Calls on a bucket with a `traceparent` are exported as
    * spans. Closing the client flushes the remaining spans.

@@ -29,6 +29,7 @@ pub struct ConnectOptions {
     pub tls_server_name: String,
     pub token: String,
     pub token_file: String,
+    pub insecure: Option<bool>,
     pub traces_endpoint: String,
 }
 
@@ -57,6 +58,7 @@ fn apply(mut builder: Builder, options: ConnectOptions) -> Builder {
     builder = text(options.tls_server_name).into_iter().fold(builder, Builder::tls_server_name);
     builder = text(options.token).into_iter().fold(builder, Builder::token);
     builder = text(options.token_file).into_iter().fold(builder, Builder::token_file);
+    builder = options.insecure.into_iter().fold(builder, Builder::insecure);
     builder = text(options.traces_endpoint).into_iter().fold(builder, Builder::traces_endpoint);
     builder
 }

@@ -4,7 +4,7 @@ import type { ConnectOptions } from '../../native.js';
 import * as check from '../client-options.js';
 import type { ClientOptions } from '../options.js';
 
-export const CLIENT_OPTION_NAMES = 'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast background inFlight waiting ioThreads zone name idleTimeoutMs maxNodes failover failoverQuorum failoverAfterMs failbackAfterMs tlsCa tlsCertificate tlsKey tlsServerName token tokenFile tracesEndpoint signal';
+export const CLIENT_OPTION_NAMES = 'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast background inFlight waiting ioThreads zone name idleTimeoutMs maxNodes failover failoverQuorum failoverAfterMs failbackAfterMs tlsCa tlsCertificate tlsKey tlsServerName token tokenFile insecure tracesEndpoint signal';
 
 export function nativeOptions(options: ClientOptions): ConnectOptions {
     return {
@@ -25,6 +25,7 @@ export function nativeOptions(options: ClientOptions): ConnectOptions {
         ...check.flag('failoverQuorum', options.failoverQuorum),
         failoverAfterMs: check.milliseconds('failoverAfterMs', options.failoverAfterMs),
         failbackAfterMs: check.milliseconds('failbackAfterMs', options.failbackAfterMs),
+        ...check.flag('insecure', options.insecure),
         zone: check.text('zone', options.zone),
         name: check.text('name', options.name),
         tlsCa: check.text('tlsCa', options.tlsCa),

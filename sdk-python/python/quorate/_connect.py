@@ -79,6 +79,8 @@ class ConnectOptions(TypedDict, total=False):
     """Authenticates with a user's token."""
     token_file: str | PathLike[str] | None
     """Reads the token from a file, which may change while the client is running."""
+    insecure: bool | None
+    """Lets the client send its token without TLS to nodes that are not on loopback."""
     traces_endpoint: str | None
     """An OpenTelemetry collector, such as `http://127.0.0.1:4318`. Calls on a bucket with a `traceparent` are exported
     as spans. Closing the client flushes the remaining spans.
@@ -113,6 +115,7 @@ def connect(
     tls_server_name: str | None = None,
     token: str | None = None,
     token_file: str | PathLike[str] | None = None,
+    insecure: bool | None = None,
     traces_endpoint: str | None = None,
 ) -> Client:
     """Connects to a cluster. `ConnectOptions` lists the options.
@@ -180,6 +183,7 @@ def connect_async(
     tls_server_name: str | None = None,
     token: str | None = None,
     token_file: str | PathLike[str] | None = None,
+    insecure: bool | None = None,
     traces_endpoint: str | None = None,
 ) -> _Connecting | AsyncClient:
     """Like `connect`, for asyncio: `db = await quorate.connect_async(url)`.

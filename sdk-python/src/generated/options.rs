@@ -27,6 +27,7 @@ fn set(builder: Builder, option: &ClientOption<'_, '_>) -> PyResult<Builder> {
         "tls_server_name" => option.text()?.into_iter().fold(builder, Builder::tls_server_name),
         "token" => option.text()?.into_iter().fold(builder, Builder::token),
         "token_file" => option.path()?.into_iter().fold(builder, Builder::token_file),
+        "insecure" => option.flag()?.into_iter().fold(builder, Builder::insecure),
         "traces_endpoint" => option.text()?.into_iter().fold(builder, Builder::traces_endpoint),
         _ => return Err(option.unknown()),
     })
