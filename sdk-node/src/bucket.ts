@@ -10,7 +10,7 @@ import type { Bridge, Read } from './bridge.js';
 import { Context } from './context.js';
 import { Counter, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
 import type { QuorateError } from './errors.js';
-import { Format } from './format.js';
+import { Format, toBuffer } from './format.js';
 import { Absent, Found, readStored } from './found.js';
 import type { Scanned, Stored } from './found.js';
 import { Kind, Opcode } from './generated/codes.js';
@@ -277,7 +277,7 @@ export abstract class Keyspace<T = Buffer> {
       for (;;) {
         const values = await bridge.call(readValues, signal, (...call) => native.updateRead(...call, update));
         const result = await inTime(merge(values.map((bytes) => format.decode(text, bytes))), update, signal);
-        const merged = format.encodeOver(result, values);
+        const merged = toBuffer('the merged value', format.encode('the merged value', result));
         const write = (slot: number, generation: number, withdrawable: boolean): void => {
           native.updateWrite(slot, generation, withdrawable, update, merged);
         };

@@ -596,7 +596,7 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = {
-                    let merged = this.get().0.format().encode_over(value, &update.0.here()?.values_read())?;
+                    let merged = this.get().0.format().encode(value, "the merged value")?;
                     Ask::UpdateWrite(Arc::clone(update.0.here()?), merged)
                 };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
