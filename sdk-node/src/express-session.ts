@@ -14,10 +14,12 @@
 import { Store } from 'express-session';
 import type { SessionData } from 'express-session';
 
+import { AdapterBucket, bucketInUrl } from './adapter-bucket.js';
 import { CallOrder } from './call-order.js';
 import { Client } from './client.js';
-import { bucketInUrl, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
+import { isObject, Namespace, Validator } from './namespace.js';
 import { milliseconds, wrongType } from './options.js';
+import { resolveSaves } from './session-saves.js';
 
 /** A cookie without an expiry lasts until the browser closes, which the server never learns. */
 const DEFAULT_TTL_MS = 24 * 60 * 60 * 1000;
@@ -29,7 +31,7 @@ const MAX_AGE_DRIFT_MS = 100;
 export interface SessionStoreOptions {
   /** The client, which may be lazy. The store never closes it. */
   readonly client: Client;
-  /** The bucket to use, created if necessary. The default is the URL's bucket, or else `express-sessions`. */
+  /** The bucket to use, which is created and claimed. The default is the URL's bucket, or else `express-sessions`. */
   readonly bucket?: string | undefined;
   /** The bucket's conflict rule; `strong` by default. With `siblings`, sessions work in a cut-off region. */
   readonly conflictRule?: 'strong' | 'siblings' | undefined;
@@ -39,9 +41,10 @@ export interface SessionStoreOptions {
 
 type Callback<T> = (error: unknown, result?: T) => void;
 
-/** The ID and the cookie's lifetime with which a session object was read or written. */
+/** The ID, the data and the cookie's lifetime with which a session object was read or written. */
 interface Origin {
   readonly id: string;
+  readonly json: string;
   readonly maxAge: number;
 }
 
@@ -49,7 +52,7 @@ interface Origin {
  * Stores sessions as JSON in a bucket, until their cookies expire.
  *
  * A request cannot revive a session that was destroyed, cleared or expired after the request loaded it: its changes are
- * discarded. If concurrent requests change a live session, the last one to save wins.
+ * discarded. If concurrent requests change a live session, one save wins whole, and a removed field stays removed.
  */
 export class SessionStore extends Store {
   readonly #keys: Namespace;
@@ -73,8 +76,8 @@ export class SessionStore extends Store {
       // The middleware, which adds `generate` to its store, fails without a cookie. Other callers need none.
       return isObject('generate' in this ? session.cookie : session);
     });
-    const open = lazyBucket(client, bucket, { conflictRule });
-    this.#keys = new Namespace(open, 'session', validator, conflictRule === 'siblings');
+    const storage = new AdapterBucket(client, bucket, 'sessions', { conflictRule });
+    this.#keys = new Namespace(storage, 'session', validator, conflictRule === 'siblings');
     this.#defaultTtlMs = milliseconds('ttlMs', options.ttlMs) || DEFAULT_TTL_MS;
   }
 
@@ -96,15 +99,17 @@ export class SessionStore extends Store {
   override set(id: string, session: SessionData, callback?: Callback<void>): void {
     this.#run(callback, async () => {
       const [value, ttlMs] = [JSON.stringify(session), this.#ttlMs(session)];
-      const isStored = this.#origins.get(session)?.id === id;
+      const origin = this.#origins.get(session);
+      const isStored = origin?.id === id;
       if (isStored && ttlMs > 0) {
-        await this.#order.run(id, 'exclusive', () => this.#keys.replace(id, () => value, ttlMs));
+        const change = (stored: string): string => resolveSaves(origin.json, stored, value);
+        await this.#order.run(id, 'exclusive', () => this.#keys.replace(id, change, ttlMs));
       } else {
         await this.#order.run(id, ttlMs > 0 ? 'put' : 'exclusive', () => this.#keys.put({ key: id, value, ttlMs }));
       }
       // A request may save its new session early, and again when it ends. Plain data has no ID, and may be reused.
       if (isStored || 'id' in session) {
-        this.#remember(id, session);
+        this.#remember(id, session, value);
       }
     });
   }
@@ -145,7 +150,7 @@ export class SessionStore extends Store {
   }
 
   override clear(callback?: Callback<void>): void {
-    this.#run(callback, () => this.#keys.clear());
+    this.#run(callback, () => this.#keys.clearSessions());
   }
 
   /** Called by express-session to turn the result of `get` into `req.session`. */
@@ -160,12 +165,12 @@ export class SessionStore extends Store {
 
   #load(id: string, json: string): SessionData {
     const session: SessionData = JSON.parse(json);
-    this.#remember(id, session);
+    this.#remember(id, session, json);
     return session;
   }
 
-  #remember(id: string, session: SessionData): void {
-    this.#origins.set(session, { id, maxAge: maxAgeOf(session) });
+  #remember(id: string, session: SessionData, json: string): void {
+    this.#origins.set(session, { id, json, maxAge: maxAgeOf(session) });
   }
 
   #ttlMs({ cookie }: SessionData): number {

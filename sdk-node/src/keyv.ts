@@ -11,11 +11,11 @@
 
 import { EventEmitter } from 'node:events';
 
-import type { Bucket } from './bucket.js';
+import { AdapterBucket, bucketInUrl } from './adapter-bucket.js';
 import { type CallKind, CallOrder, type Gate, inBatches, type Turn } from './call-order.js';
 import { Client } from './client.js';
 import { QuorateError } from './errors.js';
-import { bucketInUrl, isObject, Namespace, lazyBucket, Validator } from './namespace.js';
+import { isObject, Namespace, Validator } from './namespace.js';
 import { wrongType } from './options.js';
 
 /** A full cache skips every write, which must not flood the log. */
@@ -23,7 +23,7 @@ const WARNING_INTERVAL_MS = 60_000;
 
 /** Options for {@link KeyvQuorate}. */
 export interface KeyvQuorateOptions {
-  /** The bucket to use, which is created if necessary. The default is the URL's bucket, or else `keyv`. */
+  /** The bucket to use, which is created and claimed. The default is the URL's bucket, or else `keyv`. */
   readonly bucket?: string | undefined;
   /** The bucket's conflict rule; `strong` by default. With another, the cache works in a cut-off region. */
   readonly conflictRule?: 'strong' | 'siblings' | 'last-writer-wins' | undefined;
@@ -31,7 +31,7 @@ export interface KeyvQuorateOptions {
   readonly maxBytes?: number | string | undefined;
   /** What the bucket does at its quota. With `maxBytes`, the default is `evict`. */
   readonly whenFull?: 'reject' | 'evict' | undefined;
-  /** Whether a write that does not fit fails and keeps the old entry. By default, it is skipped and deletes that entry. */
+  /** Whether a write that does not fit fails and keeps the old entry. By default, it is skipped: see `set`. */
   readonly strictWrites?: boolean | undefined;
   /** Whether text that is not a JSON object is a miss. Set it unless you have changed the format in which Keyv writes. */
   readonly requireJson?: boolean | undefined;
@@ -54,7 +54,7 @@ export class KeyvQuorate extends EventEmitter {
   readonly opts = { dialect: 'etcd', url: 'etcd' };
   namespace: string | undefined = undefined;
   readonly #ownClient: Client | undefined;
-  readonly #bucket: () => Promise<Bucket>;
+  readonly #bucket: AdapterBucket;
   readonly #validator: Validator;
   readonly #strictWrites: boolean;
   readonly #order = new CallOrder();
@@ -69,9 +69,9 @@ export class KeyvQuorate extends EventEmitter {
       throw wrongType('KeyvQuorate', 'a quorate:// URL or a Client', client);
     }
     this.#ownClient = client === cluster ? undefined : client;
-    const { conflictRule, maxBytes, whenFull = maxBytes ? 'evict' : undefined } = options;
+    const { conflictRule, maxBytes, whenFull } = options;
     const name = options.bucket ?? bucketInUrl(client) ?? 'keyv';
-    this.#bucket = lazyBucket(client, name, { conflictRule, maxBytes, whenFull });
+    this.#bucket = new AdapterBucket(client, name, 'cache', { conflictRule, maxBytes, whenFull });
     this.#validator = new Validator(name, (text) => !options.requireJson || isObject(JSON.parse(text)));
     this.#strictWrites = options.strictWrites ?? false;
     // Keyv tells an adapter neither its version nor its options, but only Keyv 5 reads the dialect.
@@ -115,7 +115,10 @@ export class KeyvQuorate extends EventEmitter {
     return inBatches(keys, async (key, gate) => (await this.#get(key, gate)) !== undefined);
   }
 
-  /** If the entry does not fit, deletes the old one and returns `false`. With `throwOnErrors`, Keyv 5 then throws. */
+  /**
+   * If the entry does not fit, returns `false`, and deletes the old one if that expires or the bucket evicts. With
+   * `throwOnErrors`, Keyv 5 then throws.
+   */
   async set(key: string, value: string, ttl?: number): Promise<boolean> {
     const refusal = await this.#store({ key, value, ttl });
     // Keyv 5 turns an error into `false` unless the caller asked for errors. Keyv 6 would throw it by default.
@@ -138,14 +141,18 @@ export class KeyvQuorate extends EventEmitter {
     return this.#delete(key);
   }
 
-  /** Returns whether every key had a value. */
-  async deleteMany(keys: string[]): Promise<boolean> {
-    return (await inBatches([...new Set(keys)], (key, gate) => this.#delete(key, gate))).every(Boolean);
+  /** Returns whether each key had a value. Keyv 5 expects one result instead: whether all of them had. */
+  async deleteMany(keys: string[]): Promise<boolean[] | boolean> {
+    const distinct = [...new Set(keys)];
+    const results = await inBatches(distinct, (key, gate) => this.#delete(key, gate));
+    const deleted = new Set(distinct.filter((_, index) => results[index]));
+    // A repeated key counts at its first place.
+    return this.#servesKeyv5 ? results.every(Boolean) : keys.map((key) => deleted.delete(key));
   }
 
   /** Deletes the keys of this namespace. Like `iterator`, it scans the cluster. */
   async clear(): Promise<void> {
-    await this.#keys.clear();
+    await this.#keys.clearEntries();
   }
 
   /** Iterates over the keys and values of this namespace, in no particular order. */
@@ -188,7 +195,7 @@ export class KeyvQuorate extends EventEmitter {
         process.emitWarning(`the cache skipped a write: ${error.message}`, 'QuorateWarning');
       }
       if (!isReplaced) {
-        await keys.deleteIfPresent(key);
+        await keys.discard(key);
       }
       return error;
     });

@@ -2,14 +2,12 @@
 
 import { createHash } from 'node:crypto';
 
+import { type AdapterBucket, latest } from './adapter-bucket.js';
 import type { Bucket } from './bucket.js';
 import { BATCH_KEYS } from './call-order.js';
-import type { Client } from './client.js';
 import * as codecs from './codecs.js';
-import { ConflictError, QuorateError } from './errors.js';
-import { wrongType } from './options.js';
-import type { EnsureBucketOptions } from './options.js';
-import { lastWritten } from './resolvers.js';
+import { ConflictError } from './errors.js';
+import { wellFormed, wrongType } from './options.js';
 
 /** The cluster's limit on the length of a key. */
 const KEY_BYTES_MAX = 1024;
@@ -51,42 +49,6 @@ export function isObject(value: unknown): boolean {
   return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
-/** The bucket that the client's URL names, if any. */
-export function bucketInUrl(client: Client): string | undefined {
-  return client.name === 'default' ? undefined : client.name;
-}
-
-/** Returns a function that creates the bucket at its first call, and tries again at the next if that fails. */
-export function lazyBucket(
-  client: Client,
-  name: string,
-  { conflictRule = 'strong', ...options }: Pick<EnsureBucketOptions, 'conflictRule' | 'maxBytes' | 'whenFull'>,
-): () => Promise<Bucket> {
-  let bucket: Promise<Bucket> | undefined;
-  const ensure = async (): Promise<Bucket> => {
-    try {
-      await client.ensureBucket(name, { ...options, conflictRule });
-    } catch (error) {
-      const hasOptions = (options.maxBytes ?? options.whenFull) !== undefined;
-      if (!(hasOptions && error instanceof QuorateError && ['unsupported', 'forbidden'].includes(error.code))) {
-        throw error;
-      }
-      await client.ensureBucket(name, { conflictRule });
-      const warning = `the cache ${name} ignores maxBytes and whenFull until it restarts: ${error.message}`;
-      process.emitWarning(warning, 'QuorateWarning');
-    }
-    // A user's next request must find the last write, whichever server handles it.
-    return client.bucket(name, conflictRule === 'strong' ? {} : { level: client.majorityLevel(), resolver: latest });
-  };
-  return () => {
-    bucket ??= ensure().catch((error: unknown) => {
-      bucket = undefined;
-      throw error;
-    });
-    return bucket;
-  };
-}
-
 /**
  * The keys of one namespace, stored as `NAMESPACE/KEY`.
  *
@@ -96,14 +58,14 @@ export function lazyBucket(
  * With `marksDeletes`, a delete writes an empty value, which hides its siblings. A plain delete would lose to them.
  */
 export class Namespace {
-  readonly #bucket: () => Promise<Bucket>;
+  readonly #storage: AdapterBucket;
   readonly #prefix: string;
   readonly #validator: Validator;
   readonly #marksDeletes: boolean;
 
-  constructor(bucket: () => Promise<Bucket>, namespace: string, validator: Validator, marksDeletes = false) {
+  constructor(storage: AdapterBucket, namespace: string, validator: Validator, marksDeletes = false) {
     const escaped = namespace.replace(/[%/]/g, encodeURIComponent);
-    this.#bucket = bucket;
+    this.#storage = storage;
     this.#validator = validator;
     this.#marksDeletes = marksDeletes;
     this.#prefix = `${escaped.length > NAMESPACE_LENGTH_MAX ? sha256(namespace) : escaped}/`;
@@ -201,18 +163,22 @@ export class Namespace {
     return count;
   }
 
-  async clear(): Promise<void> {
+  /** Deletes a cache's entries. */
+  async clearEntries(): Promise<void> {
+    await this.#storage.clear(this.#prefix);
+  }
+
+  /** Deletes the entry that a refused write should have replaced, if it expires or the bucket evicts. */
+  async discard(key: string): Promise<void> {
+    await this.#storage.discard(this.#prefix, this.#storedKey(key));
+  }
+
+  async clearSessions(): Promise<void> {
     const bucket = await this.#bucket();
     const batch: Buffer[] = [];
     const flush = async (): Promise<void> => {
-      if (this.#marksDeletes) {
-        await Promise.all(batch.splice(0).map((key) => markDeleted(bucket, key)));
-        return;
-      }
-      const failure = (await bucket.deleteMany(batch.splice(0))).find((result) => result instanceof QuorateError);
-      if (failure !== undefined) {
-        throw failure;
-      }
+      const keys = batch.splice(0);
+      await (this.#marksDeletes ? Promise.all(keys.map((key) => markDeleted(bucket, key))) : bucket.deleteMany(keys));
     };
     for await (const { key } of bucket.scan({ prefix: this.#prefix })) {
       if (batch.push(key) === BATCH_KEYS) {
@@ -222,12 +188,16 @@ export class Namespace {
     await flush();
   }
 
+  #bucket(): Promise<Bucket> {
+    return this.#storage.open(this.#prefix);
+  }
+
   #isMarker(value: Buffer): boolean {
     return this.#marksDeletes && value.length === 0;
   }
 
   #storedKey(key: string): Buffer {
-    const whole = Buffer.from(this.#prefix + key);
+    const whole = Buffer.from(wellFormed('key', this.#prefix + key));
     if (whole.length < KEY_BYTES_MAX) {
       return whole;
     }
@@ -268,15 +238,11 @@ export class Namespace {
   }
 }
 
-/** Of concurrent values, a delete marker or else the last one. */
-function latest(values: readonly Buffer[]): Buffer {
-  return values.find((value) => value.length === 0) ?? lastWritten(values);
-}
-
 async function markDeleted(bucket: Bucket, key: Buffer): Promise<void> {
   const found = await bucket.get(key);
   if (found?.value.length !== 0) {
-    await bucket.put(key, '', { expiresAt: new Date(Number(found?.expiresAt ?? Date.now()) + MARKER_MS) });
+    const end = found?.expiresAt;
+    await bucket.put(key, '', end ? { expiresAt: new Date(Number(end) + MARKER_MS) } : { ttlMs: MARKER_MS });
   }
 }
 

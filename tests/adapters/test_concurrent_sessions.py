@@ -32,7 +32,7 @@ def url():
 
 
 def test_flask_applications_with_different_prefixes_share_no_entries(url):
-    config = {"CACHE_TYPE": "quorate.cachelib.Cache", "CACHE_ARGS": [url("strong")]}
+    config = {"CACHE_TYPE": "quorate.cachelib.Cache", "CACHE_ARGS": [url("cache")]}
     apps = {name: flask.Flask(name) for name in ("shop", "blog", "plain")}
     apps["shop"].config["CACHE_KEY_PREFIX"] = "shop:"
     caches = {name: flask_caching.Cache(config=config) for name in apps}
@@ -41,7 +41,7 @@ def test_flask_applications_with_different_prefixes_share_no_entries(url):
         cache.set("home", name)
     assert [cache.get("home") for cache in caches.values()] == list(apps)
     caches["shop"].clear()
-    assert quorate.cachelib.Cache(url("strong")).get_many("shop:home", "blog:home", "home") == [None, "blog", "plain"]
+    assert quorate.cachelib.Cache(url("cache")).get_many("shop:home", "blog:home", "home") == [None, "blog", "plain"]
 
 
 @rules
@@ -57,7 +57,7 @@ def test_flask_applications_with_different_prefixes_share_no_entries(url):
 )
 def test_a_request_saves_only_its_own_changes_and_a_removal_wins(url, rule, loaded, meanwhile, own, expected):
     key = str((loaded, own))
-    cache = quorate.cachelib.SessionCache(url(rule), conflict_rule=rule)
+    cache = quorate.cachelib.SessionCache(url(rule), conflict_rule=rule, identity_fields="user")
     cache.set(key, loaded)
     assert cache.get(key) == loaded
     with ThreadPoolExecutor(1) as other:
@@ -65,7 +65,8 @@ def test_a_request_saves_only_its_own_changes_and_a_removal_wins(url, rule, load
     cache.set(key, own)
     assert cache.get(key) == expected
 
-    store, metadata = quorate.starlette.SessionStore(url(rule), conflict_rule=rule), {"__metadata__": {}}
+    store = quorate.starlette.SessionStore(url(rule), conflict_rule=rule, identity_fields="user")
+    metadata = {"__metadata__": {}}
 
     def write(fields, session_id=key):
         return store.write(session_id, json.dumps(fields | metadata).encode(), 600, 600)
@@ -91,9 +92,9 @@ def test_the_last_flash_of_a_permanent_flask_session_is_not_a_logout(url):
 
 @pytest.mark.parametrize("rule", ["siblings", "last-writer-wins"])
 def test_a_cache_in_an_ordinary_bucket_has_every_method(url, rule):
-    cache = quorate.django.Cache(url(rule), {"OPTIONS": {"conflict_rule": rule}})
+    cache = quorate.django.Cache(url(f"cache-{rule}"), {"OPTIONS": {"conflict_rule": rule}})
     assert [cache.add("hits", 1), cache.add("hits", 5), cache.touch("hits", 200)] == [True, False, True]
-    with quorate.connect(url(rule)) as db:
+    with quorate.connect(url(f"cache-{rule}")) as db:
         end = db.get(":1:hits").expires_at
         db.put(":1:hits", "7", context=quorate.Context.EMPTY, expires_at=end)
         assert [cache.get_many(["hits"]), cache.incr("hits"), db.get(":1:hits").expires_at] == [{"hits": 7}, 8, end]
@@ -119,7 +120,8 @@ def test_adapters_work_without_the_primary_region_and_its_logout_wins_afterwards
             session["user"] = "ann"
             session.save()
             near.set("flask", {"user": "ann", "csrf": 1})
-            wait_for(lambda: len(list(us.db.scan_all())) == 2)
+            # Each bucket has a claim and a session.
+            wait_for(lambda: len(list(us.db.scan_all())) == 4)
             us.kill()
             session.delete()
             near.set("flask", {"csrf": 1})

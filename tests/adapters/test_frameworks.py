@@ -77,6 +77,7 @@ def test_a_cache_skips_an_oversized_write_but_a_session_does_not(url, caplog):
     cache.set("one", huge)
     assert cache.set_many({"two": huge, "three": "new"}) == ["two"]
     assert not cache.add("three", huge)
+    assert cache.get_or_set("four", huge) == huge
     assert cache.get_many(["one", "two", "three"]) == {"three": "new"}
     assert caplog.text.count("skipped a write") == 1
 
@@ -88,7 +89,7 @@ def test_a_cache_skips_an_oversized_write_but_a_session_does_not(url, caplog):
 
 @long
 @pytest.mark.parametrize("nodes_down", [0, 1])
-def test_a_full_cache_that_does_not_evict_skips_all_writes_but_increments(nodes_down):
+def test_a_full_cache_that_does_not_evict_skips_all_writes_but_adds_and_increments(nodes_down):
     with Cluster(3) as cluster:
         url = f"quorate://{cluster.endpoints}?timeout=30s"
         cache = quorate.django.Cache(url, {})
@@ -96,7 +97,9 @@ def test_a_full_cache_that_does_not_evict_skips_all_writes_but_increments(nodes_
         if nodes_down:
             cluster.nodes[0].kill()
         full = quorate.django.Cache(url, {"OPTIONS": {"MAX_BYTES": 1, "WHEN_FULL": "reject"}})
-        assert any(not full.add(number, 1) for number in range(10_000))
+        with pytest.raises(quorate.QuorateError, match="bucket set --max-bytes"):
+            for number in range(10_000):
+                full.add(number, 1)
 
         full.set("set", 2)
         assert full.set_many({"many": 2, "absent": 2}) == ["many", "absent"]
@@ -122,17 +125,18 @@ def test_a_cache_that_is_full_of_tombstones_skips_writes_until_the_node_returns(
         cache.set("home", "old")
         ring.nodes[2].kill()
         wait_for(lambda: ring.metric("reap_waiting") >= 2)
-        assert any(not cache.add(number, page) for number in range(5_000))
+        assert any(cache.set_many({number: page}) for number in range(5_000))
         assert "cannot evict enough" in caplog.text
 
         cache.set("home", "new")
         assert cache.get("home") in (None, "new")
         assert cache.get_or_set("about", page) == page
         cache.delete_many(["about", "absent"])
-        assert quorate.cachelib.Cache(url, max_bytes=quota).inc("hits") == 1
+        with pytest.raises(quorate.QuorateError, match="cannot evict enough"):
+            quorate.cachelib.Cache(url, max_bytes=quota).inc("hits")
 
         ring.revive()
-        wait_for(lambda: cache.add("later", page) and cache.get("later") == page)
+        wait_for(lambda: not cache.set_many({"later": page}) and cache.get("later") == page)
         assert cache.get("home") in (None, "new")
 
 
@@ -217,6 +221,8 @@ def test_an_unreachable_cluster_fails_the_first_call_and_not_the_construction():
     for cache in caches:
         with pytest.raises(quorate.QuorateError):
             cache.get("key")
+        with pytest.raises(quorate.QuorateError):
+            cache.set_many({"key": 1})
     with pytest.raises(quorate.QuorateError):
         asyncio.run(store.read("id", 60))
     # An outage must not look like a logout.

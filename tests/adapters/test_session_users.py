@@ -1,4 +1,4 @@
-"""Merging keeps the concurrent changes of one user, and never combines those of two."""
+"""Of concurrent saves one wins whole, unless identity fields show that they are one user's. Removals always hold."""
 
 import asyncio
 import contextvars
@@ -9,14 +9,20 @@ from types import SimpleNamespace
 
 import pytest
 from cluster import Cluster
+from django.conf import settings
+from django.test import override_settings
 from flask_session.base import ServerSideSession
 
 import quorate.cachelib
+import quorate.django.sessions
 import quorate.starlette
 
 IDS = map(str, count())
 PASSED = {"second_factor_passed": True}
 METADATA = {"__metadata__": {}}
+
+if not settings.configured:
+    settings.configure(SECRET_KEY="only for tests")
 
 
 @pytest.fixture(scope="module", params=["strong", "siblings"])
@@ -75,17 +81,40 @@ def starlette(bucket, loaded, saves, **options):
     return {name: value for name, value in asyncio.run(run()).items() if name not in METADATA} or None
 
 
-races = pytest.mark.parametrize("race", [flask, permanent_flask, json_flask, starlette])
+def django(bucket, loaded, saves):
+    engine = quorate.django.sessions.SessionStore
+    with override_settings(SESSION_QUORATE_URL=bucket[0], SESSION_QUORATE_CONFLICT_RULE=bucket[1]):
+        first = engine()
+        first.update(loaded)
+        first.save()
+        requests = [engine(first.session_key) for _ in saves]
+        for request, fields in zip(requests, saves, strict=True):
+            for name in request.keys() - fields.keys():
+                del request[name]
+            request.update(fields)
+        for request in requests:
+            request.save()
+        return dict(engine(first.session_key).items())
 
 
-@races
+def named(race):
+    return lambda *arguments: race(*arguments, identity_fields=["user", "user_id", "employee"])
+
+
+MERGING = [flask, permanent_flask, json_flask, starlette]
+races = pytest.mark.parametrize("race", MERGING)
+all_races = pytest.mark.parametrize("race", [*MERGING, django, *map(named, MERGING)])
+default_races = pytest.mark.parametrize("race", [*MERGING, django])
+
+
+@default_races
 def test_a_change_of_user_wins_over_a_request_of_the_previous_one(bucket, race):
     names = ("user", "_user_id", "userId", "username", "uid", "email")
     for ann, after in [
         *(({name: "ann", "csrf": 1}, {name: "bob", "csrf": 1}) for name in names),
         ({"user": "ann", "csrf": 1}, {"csrf": 1}),
         ({"user": "ann", "csrf": 1}, {"user": None, "csrf": 1}),
-        ({"user": "ann"}, None),
+        ({"account": 1}, {"account": 2}),
         ({"email": "ann", "auth": True, "tenant": 1}, {"email": "bob", "auth": True, "tenant": 1}),
         ({"user": "ann"}, {"admin_id": "bob"}),
         ({"auth": {"id": 1}, "csrf": 1}, Cleared(auth={"id": 2}, csrf=1)),
@@ -100,15 +129,21 @@ def test_a_change_of_user_wins_over_a_request_of_the_previous_one(bucket, race):
 
 
 @races
+def test_a_deleted_session_leaves_no_field_to_the_next_user(bucket, race):
+    for saves in permutations([{"account": 1} | PASSED, None]):
+        assert race(bucket, {"account": 1}, saves) is None
+
+
+@all_races
 def test_the_next_user_is_never_logged_in_without_a_field_that_the_previous_one_removed(bucket, race):
     for name in ("user", "employee"):
         bob = Cleared({name: "bob", "needs_second_factor": True, "csrf": 1})
         for saves in permutations([{name: "ann", "csrf": 1}, bob]):
             result = race(bucket, bob | {name: "ann"}, saves)
-            assert result == bob or (race in (json_flask, starlette) and result.get(name) != "bob")
+            assert result == bob or (race not in (flask, permanent_flask) and result.get(name) != "bob")
 
 
-@races
+@all_races
 def test_a_logout_stays_in_effect(bucket, race):
     for name, rest, change in [
         ("logged_in", {"visits": 1}, {"visits": 2}),
@@ -123,16 +158,31 @@ def test_a_logout_stays_in_effect(bucket, race):
                 assert not (race(bucket, loaded, saves) or {}).get(name), saves
 
 
-@races
-def test_sessions_without_an_identity_field_merge(bucket, race):
+@default_races
+def test_without_identity_fields_one_save_wins_whole(bucket, race):
     for loaded, one, other in [
-        ({"cart": {"a": 1}}, {"cart": {"a": 2}}, {"csrf_token": "x"}),
-        ({"visits": 1}, {"visits": 2, "cart": [1]}, {"visits": 2, "lang": "en"}),
-        ({"visits": 1}, {"logged_in": True}, {"visits": 2}),
-        ({"access_token": "old", "cart": [1]}, {"access_token": "new"}, {"cart": [1, 2]}),
+        ({"user_id": 1}, {"cart": 1}, {"lang": "en"}),
+        ({"csrf": 1}, {"account": 2}, PASSED),
+        ({"visits": 1, "account": 1}, {"visits": 2} | PASSED, {"account": 2}),
     ]:
         for saves in permutations([loaded | one, loaded | other]):
-            assert race(bucket, loaded, saves) == loaded | one | other, saves
+            assert race(bucket, loaded, saves) == saves[-1], saves
+        for saves in permutations([loaded | one, loaded]):
+            assert race(bucket, loaded, saves) == loaded | one, saves
+
+
+@default_races
+def test_different_removals_both_hold_and_leave_no_new_user_logged_in(bucket, race):
+    loaded = {"account": 1, "needs_second_factor": True, "next": "/", "lang": "en"}
+    passed, other = {"account": 1, "next": "/", "lang": "en"}, {"account": 2, "needs_second_factor": True, "lang": "en"}
+    for saves in permutations([passed, other]):
+        assert race(bucket, loaded, saves) == {"lang": "en"}
+
+
+@default_races
+def test_showing_flash_messages_does_not_discard_a_later_login(bucket, race):
+    loaded = {"csrf": 1, "messages": ["hello"]}
+    assert race(bucket, loaded, [{"csrf": 1}, loaded | {"account": 2}]) == {"csrf": 1, "account": 2}
 
 
 @pytest.mark.parametrize("race", [flask, permanent_flask])
@@ -140,11 +190,12 @@ def test_flask_tells_a_clear_from_an_edit_with_the_same_result(bucket, race):
     for loaded, changed in [({"badge": 1}, {"badge": 2}), ({"theme": "light"}, {"theme": "dark"})]:
         for save, expected in [(changed, changed | PASSED), (Cleared(changed), changed)]:
             for saves in permutations([loaded | PASSED, save]):
-                assert race(bucket, loaded, saves) == expected, saves
+                assert race(bucket, loaded, saves, identity_fields="user") == expected, saves
 
 
 def test_a_clear_outlasts_later_saves_and_earlier_releases_share_the_session(bucket):
-    cache, slow = quorate.cachelib.SessionCache(bucket[0], conflict_rule=bucket[1]), contextvars.Context()
+    cache = quorate.cachelib.SessionCache(bucket[0], conflict_rule=bucket[1], identity_fields="user")
+    slow = contextvars.Context()
     cache.set("mixed", {"badge": 1})
     stale = slow.run(cache.get, "mixed")
     cache.set("mixed", edit(cache.get("mixed"), Cleared(badge=2)))
@@ -157,14 +208,14 @@ def test_a_clear_outlasts_later_saves_and_earlier_releases_share_the_session(buc
     assert cache.get("mixed") == {"_permanent": False, "badge": 2, "cart": 1, "old": 1, "new": 1}
 
 
-@races
+@all_races
 def test_of_two_logins_the_last_wins_whole(bucket, race):
     for loaded in ({"csrf": 1}, {"csrf": 1, "user": "eve"}):
         for saves in permutations([loaded | {"user": "ann"} | PASSED, loaded | {"user": "bob", "cart": 1}]):
             assert race(bucket, loaded, saves) == saves[-1]
 
 
-@races
+@pytest.mark.parametrize("race", list(map(named, MERGING)))
 def test_a_logout_hands_no_field_to_another_user(bucket, race):
     ann, bob = {"user": "ann", "csrf": 1}, {"user": "bob", "csrf": 1}
     assert race(bucket, ann, [{"user": None, "csrf": 1} | PASSED, bob]) == bob
@@ -178,14 +229,12 @@ def test_an_application_names_its_own_identity_fields(bucket, race):
     assert race(bucket, ann, [ann | {"user": 2}, ann | PASSED], identity_fields="pilot") == ann | {"user": 2} | PASSED
 
 
-@races
-def test_the_changes_of_one_user_still_merge(bucket, race):
+@pytest.mark.parametrize("race", list(map(named, MERGING)))
+def test_the_changes_of_one_user_merge(bucket, race):
     for loaded, changed in [
         ({"user": 1, "theme": "light", "flash": 1}, {"user": 1, "theme": "dark"}),
         ({"user_id": 1, "email": "old"}, {"user_id": 1, "email": "new"}),
         ({"user_id": 1}, {"user_id": 1, "username": "ann"}),
-        ({"user": {"id": 1, "visits": 1}}, {"user": {"id": 1, "visits": 2}}),
-        ({"pilot": "ann", "visits": 1}, {"pilot": "ann", "visits": 2}),
         ({"cart": [1]}, {"cart": [1, 2]}),
         ({"csrf": 1}, {"csrf": 1, "user": 1}),
     ]:

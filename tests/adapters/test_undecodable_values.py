@@ -36,7 +36,7 @@ def bucket(request, endpoints, caplog):
     rule, url = request.param, f"quorate://{endpoints}/bucket-{next(NUMBERS)}?timeout=30s"
 
     def spoil(key, *more):
-        """Yields once with each kind of undecodable value in the key."""
+        """Yields once with each kind of undecodable value in the key. A cache must have claimed the bucket."""
         for value in [*GARBAGE, *more]:
             db.put(key, value)
             yield
@@ -53,6 +53,7 @@ def bucket(request, endpoints, caplog):
 
 
 def check_cache(bucket, cache, stored):
+    assert cache.get("key") is None
     for _ in bucket.spoil(stored, b""):
         assert cache.get("key") is None
         assert [cache.add("key", None), cache.add("key", 1)] == [True, False]

@@ -1,4 +1,4 @@
-"""What the framework adapters share: a bucket that is created on first use, and the format of keys and values.
+"""What the framework adapters share: a bucket that is created and claimed on first use, and the format of keys and values.
 
 It imports no framework.
 """
@@ -11,8 +11,8 @@ import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime
-from typing import Any, Literal, NamedTuple, TypeAlias, cast
+from datetime import datetime, timedelta
+from typing import Any, Literal, NamedTuple, TypeAlias, TypedDict, cast
 
 from quorate import AsyncClient, Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
 from quorate._types import ConflictRule, WhenFull
@@ -36,6 +36,12 @@ LOGGED_OUT_SECONDS = 24 * 3600
 _SIBLING_SECONDS = 31 * 24 * 3600
 """How long `LOGGED_OUT` outlasts its session where a cut-off region may renew that: the longest default lifetime."""
 
+_LASTING_SECONDS = 100 * 365 * 24 * 3600
+"""In a cache without a prefix, only a TTL tells an integer from an application's counter, which `clear` must spare."""
+
+_PREFIX_BYTES_MAX = KEY_BYTES_MAX - 64
+"""A longer prefix is cut where the hash of a long key begins."""
+
 _LOG_INTERVAL_SECONDS = 60
 """A full cache skips every write, which must not flood the log."""
 
@@ -50,12 +56,22 @@ class LoggedOut(Exception):
     """Aborts the update of a session that was removed."""
 
 
+class Expiry(TypedDict, total=False):
+    """The arguments of a put that say when its value expires."""
+
+    ttl: float
+    expires_at: datetime
+
+
 class CacheOptions(NamedTuple):
     """The options of a cache. `max_bytes` implies eviction, and `strict_writes` turns off skipping."""
 
     max_bytes: int | str | None
     when_full: WhenFull | None
     strict_writes: bool
+    prefix: str
+    """What all of the cache's keys start with."""
+    format: Literal["pickle", "serialized"]
 
 
 class Decoder:
@@ -79,7 +95,7 @@ class Decoder:
 class Storage:
     """An adapter's bucket. Nothing is sent until its first use.
 
-    A cache skips a write that does not fit, and deletes the value that it would have replaced. Sessions never skip.
+    A cache skips a write that does not fit if its caller can tell, or finds a miss afterward. Sessions never skip.
     """
 
     def __init__(self, client: Client, name: str, cache: CacheOptions | None, rule: ConflictRule) -> None:
@@ -88,14 +104,14 @@ class Storage:
         self.rule: ConflictRule = rule
         self.decoder = Decoder(name)
         self._client, self._name, self._cache = client, name, cache
-        self._exists = self._evicts = False
+        self._exists = False
         self._next_log = time.monotonic()
 
     @property
     def bucket(self) -> Bucket:
         # Threads may race here, which is harmless. A lock could be inherited in its locked state by a forked child.
         if not self._exists:
-            self._ensure()
+            self._claim()
             self._exists = True
         return self._client.bucket(self._name, level=level_for(self._client, self.rule), resolver=latest)
 
@@ -111,53 +127,73 @@ class Storage:
         return MISS if found is None or self._is_logout(found) else self.decoder(found.value, decode)
 
     def add(self, key: bytes, value: bytes, ttl: float | None, decode: Decode) -> bool:
-        """Writes a value unless the key has a decodable one. With a `ttl` that is not positive, it only checks."""
+        """Writes a value unless the key has a decodable one. With a `ttl` that is not positive, it only checks.
+
+        It is never skipped, because false means that the key has a value.
+        """
         if is_over(ttl) or self.rule != "strong":
-            return self._vacate(key, decode) and (is_over(ttl) or self.set(key, value, ttl))
+            if (is_free := self._vacate(key, decode)) and not is_over(ttl):
+                self.bucket.put(key, value, ttl=self._ttl(value, ttl))
+            return is_free
         while True:
             try:
-                self.bucket.put(key, value, context=Context.ABSENT, ttl=ttl)
+                self.bucket.put(key, value, context=Context.ABSENT, ttl=self._ttl(value, ttl))
                 return True
             except ConflictError:
                 if not self._vacate(key, decode):
                     return False
             except QuorateError as error:
-                if self._skips(error):
+                if self._may_skip(error) and not self._vacate(key, decode):
                     return False
                 raise
 
-    def set(self, key: bytes, value: bytes, ttl: float | None) -> bool:
-        """Writes a value, or deletes the key if `ttl` is not positive. Returns false if the write was skipped."""
+    def set(self, key: bytes, value: bytes, ttl: float | None, *, is_reported: bool = True) -> bool:
+        """Writes a value, or deletes the key if `ttl` is not positive. Returns false if the write was skipped.
+
+        Unless the result `is_reported` to the application, a write that leaves the old value is not skipped.
+        """
+        if is_over(ttl):
+            self.delete_many([key])
+            return True
         try:
-            if is_over(ttl):
-                self.bucket.delete(key)
-            else:
-                self.bucket.put(key, value, ttl=ttl)
+            self.bucket.put(key, value, ttl=self._ttl(value, ttl))
         except QuorateError as error:
-            self._skip_or_raise(key, error)
-            return is_over(ttl)
+            if self._skip(key, error) and not is_reported:
+                raise
+            return False
         return True
 
     def set_many(self, entries: list[tuple[bytes, bytes]], ttl: float | None) -> list[bool]:
-        """Like `set`, in one batch. Returns whether each write succeeded."""
+        """Like `set`, in batches. Returns whether each value was stored, which is false only if it did not fit."""
         if is_over(ttl):
-            return [error is None for error in self.delete_many([key for key, _ in entries])]
-        results = self.bucket.put_many(entries, ttl=ttl)
-        if skipped := [key for (key, _), result in zip(entries, results, strict=True) if self._skips(result)]:
-            self.delete_many(skipped)
-        return [not isinstance(result, Exception) for result in results]
+            self.delete_many([key for key, _ in entries])
+            return [True] * len(entries)
+        batches: dict[float | None, list[tuple[bytes, bytes]]] = {}
+        for key, value in entries:
+            batches.setdefault(self._ttl(value, ttl), []).append((key, value))
+        errors: dict[bytes, QuorateError] = {}
+        for batch_ttl, batch in batches.items():
+            results = zip(batch, self.bucket.put_many(batch, ttl=batch_ttl, return_errors=True), strict=True)
+            errors |= {key: result for (key, _), result in results if isinstance(result, QuorateError)}
+        for key, error in errors.items():
+            if self._may_skip(error):
+                self._skip(key, error)
+            elif not _does_not_fit(error):
+                raise error
+        return [key not in errors for key, _ in entries]
 
-    def replace(self, key: bytes, value: bytes | None, ttl: float | None, decode: Decode = bytes) -> bool:
-        """Like `set`, but only if the key has a value, and returns whether it had. `None` keeps the value."""
+    def touch(self, key: bytes, ttl: float | None, decode: Decode) -> bool:
+        """Sets the TTL of a key, and returns whether it has a value."""
         if is_over(ttl):
             return self.delete(key)
         while (found := self.get(key)) is not None and self.decoded(found, decode) is not MISS:
             try:
-                self.bucket.put(key, found.value if value is None else value, context=found.context, ttl=ttl)
+                self.bucket.put(key, found.value, context=found.context, ttl=self._ttl(found.value, ttl))
             except ConflictError:
                 continue
             except QuorateError as error:
-                self._skip_or_raise(key, error)
+                if self._skip(key, error):
+                    raise
                 return False
             return True
         return False
@@ -171,48 +207,57 @@ class Storage:
 
     def delete(self, key: bytes) -> bool:
         """Deletes a key and returns whether it had a value."""
-        return self._take(key) is not None
+        while (found := self.get(key)) is not None:
+            with suppress(ConflictError):
+                self.bucket.delete(key, context=found.context)
+                return True
+        return False
 
-    def delete_many(self, keys: list[bytes]) -> list[QuorateError | None]:
-        """Returns each key's error, if any. A full bucket refuses to delete an absent key, which is not an error."""
-        errors = [result if isinstance(result, Exception) else None for result in self.bucket.delete_many(keys)]
-        for index, error in enumerate(errors):
-            if self._skips(error):
-                with suppress(QuorateError):
-                    self.delete(keys[index])
-                    errors[index] = None
-        return errors
+    def delete_many(self, keys: list[bytes]) -> None:
+        for key, result in zip(keys, self.bucket.delete_many(keys, return_errors=True), strict=True):
+            # A full bucket refuses to delete an absent key, which is not an error.
+            if _does_not_fit(result):
+                self.delete(key)
+            elif isinstance(result, QuorateError):
+                raise result
 
     def clear(self) -> None:
-        self._client.empty_bucket(self.bucket.name)
+        """Deletes a cache's entries, and no other keys."""
+        assert self._cache is not None
+        self.bucket._calls.clear_cache(self._cache.format, stored_prefix(self._cache.prefix))  # pyright: ignore[reportPrivateUsage]
 
-    def _ensure(self) -> None:
-        max_bytes, when_full = self._cache[:2] if self._cache else (None, None)
-        when_full = when_full or ("evict" if max_bytes else None)
-        try:
-            self._client.ensure_bucket(self._name, conflict_rule=self.rule, max_bytes=max_bytes, when_full=when_full)
-            self._evicts = when_full == "evict"
-        except QuorateError as error:
-            if (max_bytes, when_full) == (None, None) or error.code not in ("unsupported", "forbidden"):
-                raise
-            self._client.ensure_bucket(self._name, conflict_rule=self.rule)
-            _log.warning("the cache %s ignores max_bytes and when_full until it restarts: %s", self._name, error)
+    def suppresses(self, error: QuorateError) -> bool:
+        """Whether a write that has failed with this error is skipped, which it logs."""
+        if not self._may_skip(error):
+            return False
+        if (now := time.monotonic()) >= self._next_log:
+            self._next_log = now + _LOG_INTERVAL_SECONDS
+            _log.warning("the cache %s skipped a write: %s", self._name, error)
+        return True
+
+    def _claim(self) -> None:
+        calls = self._client.bucket(self._name)._calls  # pyright: ignore[reportPrivateUsage]
+        if (cache := self._cache) is None:
+            calls.claim_bucket(self.rule, None, None, None, None)
+            return
+        size = None if cache.max_bytes is None else str(cache.max_bytes)
+        for reason in calls.claim_bucket(self.rule, cache.format, stored_prefix(cache.prefix), size, cache.when_full):
+            _log.warning("the cache %s ignores max_bytes and when_full until it restarts: %s", self._name, reason.decode())
 
     def _increment(self, key: bytes, delta: int, ttl: float | None) -> int:
-        """Skipping the write loses the counter, so only a cache that asked for eviction does."""
-        try:
-            if self.rule == "strong":
-                return self.bucket.increment(key, delta, ttl=ttl)
-            if (found := self.get(key)) is None:
-                self.bucket.put(key, str(delta), ttl=ttl)
-                return delta
-            total = _counter(found.value) + delta
-            self.bucket.put(key, str(total), expires_at=found.expires_at)
-            return total
-        except QuorateError as error:
-            if not (self._evicts and self._skips(error)):
-                raise
-        return int(self._take(key) or 0) + delta
+        ttl = self._ttl(b"0", ttl)
+        if self.rule == "strong":
+            return self.bucket.increment(key, delta, ttl=ttl)
+        if (found := self.get(key)) is None:
+            self.bucket.put(key, str(delta), ttl=ttl)
+            return delta
+        total = _counter(found.value) + delta
+        self.bucket.put(key, str(total), expires_at=found.expires_at)
+        return total
+
+    def _ttl(self, value: bytes, ttl: float | None) -> float | None:
+        has_no_prefix = self._cache is not None and not self._cache.prefix
+        return _LASTING_SECONDS if ttl is None and has_no_prefix and is_counter(value) else ttl
 
     def _is_logout(self, found: Found) -> bool:
         return self._cache is None and found.value == LOGGED_OUT
@@ -227,30 +272,17 @@ class Storage:
                 break
         return True
 
-    def _take(self, key: bytes) -> bytes | None:
-        while (found := self.get(key)) is not None:
-            with suppress(ConflictError):
-                self.bucket.delete(key, context=found.context)
-                return found.value
-        return None
-
-    def _skip_or_raise(self, key: bytes, error: QuorateError) -> None:
-        if not self._skips(error):
+    def _skip(self, key: bytes, error: QuorateError) -> bool:
+        """Skips a failed write or raises its error. Returns whether the old value stays, as one without a TTL may."""
+        if not self.suppresses(error):
             raise error
-        self.delete(key)
+        return self.bucket._calls.discard_entry(key)  # pyright: ignore[reportPrivateUsage]
 
-    def _skips(self, result: object) -> bool:
-        """Whether this is a cache and a write did not fit, which it logs."""
-        if self._cache is None or self._cache.strict_writes:
-            return False
-        if not (isinstance(result, QuorateError) and result.code in ("storage_full", "too_large")):
-            return False
-        if (now := time.monotonic()) >= self._next_log:
-            self._next_log = now + _LOG_INTERVAL_SECONDS
-            _log.warning("the cache %s skipped a write: %s", self._name, result)
-        return True
+    def _may_skip(self, error: QuorateError) -> bool:
+        return self._cache is not None and not self._cache.strict_writes and _does_not_fit(error)
 
 
+_clients: dict[tuple[str | None, str], Client] = {}
 _storages: dict[tuple[str | None, str, CacheOptions | None, ConflictRule], Storage] = {}
 
 
@@ -262,10 +294,16 @@ def storage(url: str | None, default_bucket: str, rule: ConflictRule, cache: Cac
     """
     key = (url, default_bucket, cache, rule)
     if key not in _storages:
-        client = connect(url, lazy=True) if url else from_env(lazy=True)
+        if key[:2] not in _clients:
+            _clients.setdefault(key[:2], connect(url, lazy=True) if url else from_env(lazy=True))
+        client = _clients[key[:2]]
         name = client.name if url and client.name != "default" else default_bucket
         _storages.setdefault(key, Storage(client, name, cache, rule))
     return _storages[key]
+
+
+def _does_not_fit(result: object) -> bool:
+    return isinstance(result, QuorateError) and result.code in ("storage_full", "too_large")
 
 
 def check_session_rule(rule: str) -> None:
@@ -284,11 +322,12 @@ def latest(values: list[bytes]) -> bytes:
     return LOGGED_OUT if LOGGED_OUT in values else values[-1]
 
 
-def sibling_logout_ttl(session: Found | None) -> float | None:
+def sibling_logout_expiry(session: Found | None) -> Expiry:
     """With siblings, a concurrent save stays in the key, and is hidden only as long as `LOGGED_OUT` lives."""
-    now = datetime.now(UTC)
-    end = now if session is None else session.expires_at
-    return None if end is None else (end - now).total_seconds() + _SIBLING_SECONDS
+    if session is None:
+        return {"ttl": _SIBLING_SECONDS}
+    end = session.expires_at
+    return {} if end is None else {"expires_at": end + timedelta(seconds=_SIBLING_SECONDS)}
 
 
 def is_over(ttl: float | None) -> bool:
@@ -302,6 +341,11 @@ def stored_key(key: str) -> bytes:
         return data
     digest = hashlib.sha256(data).hexdigest().encode()
     return data[: KEY_BYTES_MAX - len(digest)] + digest if data else digest.rjust(KEY_BYTES_MAX)
+
+
+def stored_prefix(prefix: str) -> bytes:
+    """What `stored_key` leaves of a prefix in every key."""
+    return prefix.encode(errors="surrogatepass")[:_PREFIX_BYTES_MAX]
 
 
 def encode(value: object, serialize: Callable[[Any], bytes]) -> bytes:

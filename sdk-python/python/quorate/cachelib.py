@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterable
 from contextvars import ContextVar
 from datetime import timedelta
-from itertools import islice
 from typing import Any, NamedTuple, cast
 
 from cachelib import BaseCache
@@ -23,13 +22,15 @@ from quorate._adapter import (
     CacheOptions,
     Fields,
     LoggedOut,
+    Storage,
     decode,
     encode,
     is_over,
     session_fields,
-    sibling_logout_ttl,
+    sibling_logout_expiry,
     storage,
     stored_key,
+    stored_prefix,
 )
 from quorate._session_merge import SessionMerger
 from quorate._types import ConflictRule, WhenFull
@@ -37,9 +38,6 @@ from quorate._types import ConflictRule, WhenFull
 __all__ = ["Cache", "SessionCache"]
 
 _Timeout = int | timedelta | None
-
-_DELETE_BATCH = 1000
-"""How many keys `clear` holds in memory: one page of a scan."""
 
 _GENERATION = re.compile(rb"\.generation=(\d+)\Z")
 """Follows a session's pickle, where `pickle.loads` and thus earlier releases ignore it. Each `clear()` raises it."""
@@ -61,11 +59,11 @@ class Cache(BaseCache):
     """Keeps pickled values in the bucket in the URL's path, or in `cachelib`.
 
     Without a URL, it uses the cluster of `quorate.from_env`. A timeout of 0 means no expiry. If the cluster is
-    unavailable, calls raise `QuorateError`, except that `set_many` and `delete_many` report the keys that succeeded.
+    unavailable, calls raise `QuorateError`.
 
-    With `max_bytes`, the bucket evicts entries at that size per node, unless `when_full` is `reject`. A write that does
+    With `max_bytes`, the bucket evicts entries at that size per node, unless `when_full` is `reject`. A `set` that does
     not fit is skipped and logged, or with `strict_writes` fails and keeps the old entry. `add`, `inc` and `dec` are
-    atomic only if `conflict_rule` is `strong`.
+    never skipped, and are atomic only if `conflict_rule` is `strong`.
     """
 
     serializer = BaseSerializer()
@@ -86,16 +84,18 @@ class Cache(BaseCache):
     ) -> None:
         super().__init__(default_timeout, ignore_delete_many_errors)
         self.key_prefix = (key_prefix or "") + _flask_caching_prefix()
-        options = CacheOptions(max_bytes, when_full, strict_writes)
         if self._holds_sessions and (max_bytes, when_full) != (None, None):
             raise TypeError("SessionCache takes neither max_bytes nor when_full, because eviction would end sessions")
-        self._storage = storage(url, self._default_bucket, conflict_rule, None if self._holds_sessions else options)
+        self._url, self._options = url, (max_bytes, when_full, strict_writes)
+        self._rule: ConflictRule = conflict_rule
+        # Refuses a malformed URL at once.
+        _ = self._storage
 
     def get(self, key: str) -> Any:
         return self._decode(self._storage.bucket.get(self._key(key)))
 
     def get_many(self, *keys: str) -> list[Any]:
-        return [self._decode(found) for found in self._storage.bucket.get_many(map(self._key, keys), raise_errors=True)]
+        return [self._decode(found) for found in self._storage.bucket.get_many(map(self._key, keys))]
 
     def has(self, key: str) -> bool:
         return self._storage.load(self._key(key), self._parse) is not MISS
@@ -115,23 +115,13 @@ class Cache(BaseCache):
         return self._storage.delete(self._key(key))
 
     def delete_many(self, *keys: str) -> list[Any]:
-        results = zip(keys, self._storage.delete_many([self._key(key) for key in keys]), strict=True)
-        errors = {key: result for key, result in results if isinstance(result, Exception)}
-        if errors and not self.ignore_delete_many_errors:
-            raise RuntimeError(f"these keys may not have been deleted: {list(errors)}") from next(iter(errors.values()))
-        return [key for key in keys if key not in errors]
+        self._storage.delete_many([self._key(key) for key in keys])
+        return list(keys)
 
     def clear(self) -> bool:
-        """Deletes the keys that have this cache's prefix."""
-        if not self.key_prefix:
-            self._storage.clear()
-            return True
-        bucket = self._storage.bucket
-        keys = (each.key for each in bucket.scan(prefix=self.key_prefix))
-        is_cleared = True
-        while batch := list(islice(keys, _DELETE_BATCH)):
-            is_cleared &= not any(isinstance(result, Exception) for result in bucket.delete_many(batch))
-        return is_cleared
+        """Deletes the entries that have this cache's prefix, and no other keys."""
+        self._storage.clear()
+        return True
 
     def inc(self, key: str, delta: int = 1) -> int:
         """Adds atomically. A new counter gets the default timeout, and an existing one keeps its expiry."""
@@ -139,6 +129,12 @@ class Cache(BaseCache):
 
     def dec(self, key: str, delta: int = 1) -> int:
         return self.inc(key, -delta)
+
+    @property
+    def _storage(self) -> Storage:
+        """An application may set `key_prefix` or `serializer` after creating the cache."""
+        options = CacheOptions(*self._options, self.key_prefix, "pickle" if self._pickles else "serialized")
+        return storage(self._url, self._default_bucket, self._rule, None if self._holds_sessions else options)
 
     def _key(self, key: str) -> bytes:
         return stored_key(f"{self.key_prefix}{key}")
@@ -172,10 +168,11 @@ class SessionCache(Cache):
     """A cache for Flask-Session, in the bucket in the URL's path or in `flask-sessions`.
 
     After `delete`, it refuses to `set` the key for a day. Flask-Session saves a session at the end of every request,
-    which in an ordinary cache undoes a concurrent logout. For the same reason, a `set` after a `get` writes only the
-    fields that have changed, and none if another request has meanwhile cleared the session or changed its user.
+    which in an ordinary cache undoes a concurrent logout. For the same reason, a `set` after a `get` never restores a
+    field that another request has removed meanwhile.
 
-    `identity_fields` names the fields that say who is logged in. The default recognizes names such as `user_id`.
+    Of concurrent saves, one wins whole. With `identity_fields`, the fields that say who is logged in, the changes of one
+    user are merged instead.
     """
 
     _default_bucket = "flask-sessions"
@@ -232,9 +229,23 @@ class SessionCache(Cache):
 
     def delete(self, key: str) -> bool:
         found = self._storage.bucket.get(self._key(key))
-        ttl = LOGGED_OUT_SECONDS if self._storage.rule == "strong" else sibling_logout_ttl(found)
-        self._storage.set(self._key(key), LOGGED_OUT, ttl)
+        self._log_out(self._key(key), found)
         return found is not None and found.value != LOGGED_OUT
+
+    def clear(self) -> bool:
+        """Deletes all sessions that have this cache's prefix, and no other keys."""
+        # Other data is recognized without unpickling it.
+        start = b"!\x80" if self._pickles else b"!"
+        for each in self._storage.bucket.scan(prefix=stored_prefix(self.key_prefix), values=True):
+            if each.found is not None and each.found.value.startswith(start):
+                self._log_out(each.key, each.found)
+        return True
+
+    def _log_out(self, key: bytes, found: Found | None) -> None:
+        if self._storage.rule == "strong":
+            self._storage.bucket.put(key, LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
+        else:
+            self._storage.bucket.put(key, LOGGED_OUT, **sibling_logout_expiry(found))
 
     def _merge(self, loaded: bytes | None, data: bytes, stored: list[bytes], is_cleared: bool) -> tuple[bytes, bool]:
         if stored in ([], [loaded]):
@@ -252,7 +263,7 @@ class SessionCache(Cache):
             return _GENERATION.sub(b".", newest), False
         current = [it for it in stored if _generation(it) in (0, _generation(newest))]
         versions = [fields for fields in map(self._fields, current) if fields is not None]
-        merged, is_saved = self._merger.merge(before, own, versions, sees_clears=self._pickles)
+        merged, is_saved = self._merger.merge(before, own, versions)
         return self._encode(merged), is_saved
 
     def _fields(self, data: bytes | None) -> Fields | None:

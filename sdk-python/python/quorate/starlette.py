@@ -29,7 +29,7 @@ from quorate._adapter import (
     latest,
     level_for,
     session_fields,
-    sibling_logout_ttl,
+    sibling_logout_expiry,
     stored_key,
 )
 from quorate._session_merge import SessionMerger
@@ -46,13 +46,13 @@ _loaded: ContextVar[tuple[str, bytes] | None] = ContextVar("quorate.starlette.lo
 
 
 class SessionStore(starsessions.SessionStore):
-    """Keeps sessions in a bucket with `conflict_rule`, which it creates on first use.
+    """Keeps sessions in a bucket with `conflict_rule`, which it creates and claims on first use.
 
     `db` is a client or a URL. The default bucket is the one in the URL's path, or `starlette-sessions`. `idle_ttl` is
     how long a session without a lifetime is kept after its last request.
 
-    Concurrent changes are merged unless the session's user has changed. `identity_fields` names the fields that say who
-    is logged in. The default recognizes names such as `user_id`.
+    Of concurrent saves, one wins whole, and a removed field stays removed. With `identity_fields`, the fields that say
+    who is logged in, the changes of one user are merged instead.
 
     A value that `serializer` cannot decode is a miss. The default is the middleware's serializer, which the store can
     find only if nothing wraps or overrides `read`.
@@ -111,7 +111,7 @@ class SessionStore(starsessions.SessionStore):
             # starsessions also removes a session whose last flash message was shown. That must not discard a login.
             session_id, before = starsessions.generate_session_id(), _fields(loaded)
             added = {name: value for name, value in _fields(data).items() if name not in before or name == _METADATA}
-            if before and not self._merger.identity(before) and added.keys() - {_METADATA}:
+            if before and self._merger.is_anonymous(_without_metadata(before)) and added.keys() - {_METADATA}:
                 await bucket.put(_key(session_id), json.dumps(added), ttl=seconds)
             else:
                 await bucket.put(_key(session_id), LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
@@ -121,12 +121,15 @@ class SessionStore(starsessions.SessionStore):
 
     async def remove(self, session_id: str) -> None:
         bucket, key = await self._bucket(), _key(session_id)
-        ttl = LOGGED_OUT_SECONDS if self._rule == "strong" else sibling_logout_ttl(await bucket.get(key))
-        await bucket.put(key, LOGGED_OUT, ttl=ttl)
+        if self._rule == "strong":
+            await bucket.put(key, LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
+        else:
+            await bucket.put(key, LOGGED_OUT, **sibling_logout_expiry(await bucket.get(key)))
 
     async def _bucket(self) -> AsyncBucket:
         if not self._exists:
-            await self._db.ensure_bucket(self._name, conflict_rule=self._rule)
+            calls = self._db.bucket(self._name)._calls  # pyright: ignore[reportPrivateUsage]
+            await self._db._ended(calls.claim_bucket(self._rule, None, None, None, None))  # pyright: ignore[reportPrivateUsage]
             self._exists = True
         return self._db.bucket(self._name, level=level_for(self._db, self._rule), resolver=latest)
 
@@ -150,8 +153,14 @@ def _merge(merger: SessionMerger, loaded: bytes | None, data: bytes, stored: lis
         raise LoggedOut
     if stored in ([], [loaded]) or not ((before := _fields(loaded)) and (own := _fields(data))):
         return data
-    merged, _ = merger.merge(before, own, [it for it in map(_fields, stored) if it], sees_clears=False)
-    return json.dumps(merged).encode()
+    versions = [_without_metadata(it) for it in map(_fields, stored) if it]
+    merged, _ = merger.merge(_without_metadata(before), _without_metadata(own), versions)
+    return json.dumps(merged | {_METADATA: own[_METADATA]}).encode()
+
+
+def _without_metadata(fields: Fields) -> Fields:
+    """Every request changes the metadata, which says nothing about the user."""
+    return {name: value for name, value in fields.items() if name != _METADATA}
 
 
 def _fields(data: bytes | None) -> Fields:

@@ -15,7 +15,7 @@ afterEach(() => vi.restoreAllMocks());
 
 describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) => {
   const options = { bucket: `order-${conflictRule}`, conflictRule };
-  const cache = new KeyvQuorate(client, options);
+  const cache = new KeyvQuorate(client, { ...options, maxBytes: '100MB' });
 
   it('Keyv orders calls around a delete', async () => {
     await cache.set('key', 'old');
@@ -43,11 +43,12 @@ describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) 
       cache.deleteMany(keys),
       cache.set('500', 'third'),
     ]);
-    expect([values[0], values[500], isDeleted, await cache.get('500')]).toEqual(['first', 'second', true, 'third']);
+    expect([values[0], values[500], await cache.get('500')]).toEqual(['first', 'second', 'third']);
+    expect(isDeleted).toEqual(keys.map(() => true));
   });
 
   it('express-session orders set, touch, destroy and get', async () => {
-    const store = new SessionStore({ client, ...options });
+    const store = new SessionStore({ client, conflictRule, bucket: `${options.bucket}-sessions` });
     const get = () => promisify(store.get).call(store, 'id');
     const session = (originalMaxAge: number): SessionData => ({ cookie: { originalMaxAge } });
     store.set('id', session(1));

@@ -26,12 +26,13 @@ async function serve(options: Partial<SessionOptions> = {}, storeOptions: Partia
   const app = express();
   app.use(session({ store, secret: 'test', resave: false, saveUninitialized: false, ...options }));
   app.get('/', async (request, response) => {
-    const { login, logout, regenerate, reload, save, wait, note, maxAge } = request.query;
+    const { login, forget, logout, regenerate, reload, save, wait, note, maxAge } = request.query;
     const call = (method: 'destroy' | 'regenerate' | 'reload' | 'save') =>
       promisify(request.session[method]).call(request.session);
     if (regenerate) await call('regenerate');
     if (reload) await call('reload');
     if (login) request.session.user = String(login);
+    if (forget) delete request.session.user;
     if (save) await call('save');
     if (wait) {
       gate.emit('waiting', request.sessionID);
@@ -114,6 +115,24 @@ describe.each([
     expect(await request.finish()).toMatchObject({ user: 'ann' });
     expect(await fast.get(id)).toBeNull();
   });
+});
+
+it.each([
+  ['a logout that removes a field', 'forget=1', undefined],
+  ['a change of user', 'login=bob', 'bob'],
+])('keeps %s whole, whichever request saves first', async (_, query, user) => {
+  const app = await serve();
+  for (const [slow, fast] of [
+    ['note=passed', query],
+    [query, 'note=passed'],
+  ]) {
+    const { cookie } = await app.visit('login=ann');
+    const request = await app.hold(slow, cookie);
+    await app.visit(fast, cookie);
+    await request.finish();
+    const after = await app.visit('', cookie);
+    expect([after.user, after.note]).toEqual([user, undefined]);
+  }
 });
 
 it('does not let the request that created a session revive it', async () => {

@@ -75,7 +75,7 @@ it('stores keys at, around and far beyond the length limit', async () => {
   for (const [at, key] of keys.entries()) await store.set(key, `line\n${at}`);
   expect(await store.getMany(keys)).toEqual(keys.map((_, at) => `line\n${at}`));
   expect(await collect(store.iterator())).toEqual(new Map(keys.map((key, at) => [key, `line\n${at}`])));
-  expect(await store.deleteMany(keys)).toBe(true);
+  expect(await store.deleteMany(keys)).toEqual(keys.map(() => true));
   expect((await collect(store.iterator())).size).toBe(0);
 });
 
@@ -104,29 +104,29 @@ it('keeps the last entry of a repeated key, and deletes one whose TTL is over', 
   expect(await store.has('key')).toBe(false);
 });
 
-it('skips an oversized value and deletes the old one', async () => {
-  const store = adapter('large');
-  await store.set('key', 'old');
-  await store.set('key', 'x'.repeat(1024 * 1024 + 1));
-  expect(await store.get('key')).toBeUndefined();
-});
-
 it('makes its bucket evict if it has a size', async () => {
   await new KeyvQuorate(client, { bucket: 'sized', maxBytes: '2MB' }).set('key', 'value');
   const info = (await client.buckets()).find(({ name }) => name === 'sized');
   expect(info).toMatchObject({ maxBytes: 2_000_000, whenFull: 'evict' });
 });
 
-it.each(['unsupported', 'forbidden'])('warns and works if its options are %s', async (code) => {
+it('warns and works if its options are refused', async () => {
   onTestFinished(() => {
     vi.restoreAllMocks();
   });
-  vi.spyOn(client, 'ensureBucket').mockRejectedValueOnce(new QuorateError('refused', { code }));
+  await client.ensureBucket('protected', { conflictRule: 'strong', deletionProtection: true });
   const warn = vi.spyOn(process, 'emitWarning').mockReturnValue();
-  const store = new KeyvQuorate(client, { maxBytes: '2MB' });
-  await store.set(code, 'value');
-  expect(await store.delete(code)).toBe(true);
+  const store = new KeyvQuorate(client, { bucket: 'protected', maxBytes: '2MB' });
+  await store.set('key', 'value');
+  expect(await store.delete('key')).toBe(true);
   expect(warn).toHaveBeenCalledOnce();
+});
+
+it('reports the result of each delete to Keyv 6, and one result to Keyv 5', async () => {
+  const [five, six] = [new Keyv5(new KeyvQuorate(client)), new Keyv6(new KeyvQuorate(client))];
+  await Promise.all([five.set('present', 1), five.set('other', 1), six.set('present', 1)]);
+  expect(await six.deleteMany(['present', 'absent', 'present'])).toEqual([true, false, false]);
+  expect([await five.deleteMany(['present', 'absent']), await five.deleteMany(['other'])]).toEqual([false, true]);
 });
 
 it("uses the URL's bucket, and closes only a client of its own", async () => {

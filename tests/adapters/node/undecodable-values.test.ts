@@ -14,13 +14,13 @@ afterAll(() => client.close());
 afterEach(() => vi.restoreAllMocks());
 
 describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) => {
-  const options = { bucket: `undecodable-${conflictRule}`, conflictRule };
+  const [cacheBucket, sessionBucket] = [`undecodable-${conflictRule}`, `undecodable-${conflictRule}-sessions`];
 
   /** Calls `check` with each kind of undecodable value in the key. */
-  async function spoil(key: string, texts: string[], check: () => Promise<void>): Promise<void> {
+  async function spoil(name: string, key: string, texts: string[], check: () => Promise<void>): Promise<void> {
     const warn = vi.spyOn(process, 'emitWarning').mockReturnValue();
-    await client.ensureBucket(options.bucket, { conflictRule });
-    const bucket = client.bucket(options.bucket, conflictRule === 'strong' ? {} : { level: 'all' });
+    await client.ensureBucket(name, { conflictRule });
+    const bucket = client.bucket(name, conflictRule === 'strong' ? {} : { level: 'all' });
     for (const value of [Buffer.from([0x81, 0xff]), Buffer.from([0x80]), ...texts]) {
       await bucket.put(key, value);
       await check();
@@ -34,8 +34,12 @@ describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) 
   }
 
   it.each([false, true])('Keyv misses, with requireJson %s', async (requireJson) => {
-    const keyv = new Keyv(new KeyvQuorate(client, { ...options, requireJson }), { throwOnErrors: true });
-    await spoil('keyv/keyv:key', requireJson ? ['', 'text', 'null', '[1]', '{"value":'] : [], async () => {
+    const store = new KeyvQuorate(client, { bucket: cacheBucket, conflictRule, requireJson });
+    const keyv = new Keyv(store, { throwOnErrors: true });
+    // It claims the bucket while that is still empty.
+    await keyv.has('other');
+    const texts = requireJson ? ['', 'text', 'null', '[1]', '{"value":'] : [];
+    await spoil(cacheBucket, 'keyv/keyv:key', texts, async () => {
       expect([await keyv.get('key'), ...(await keyv.getMany(['key']))]).toEqual([undefined, undefined]);
       expect([await keyv.has('key'), ...(await keyv.hasMany(['key']))]).toEqual([false, false]);
       expect(await keyv.iterator?.(undefined).next()).toMatchObject({ done: true });
@@ -44,10 +48,11 @@ describe.each(['strong', 'siblings'] as const)('in a %s bucket', (conflictRule) 
   });
 
   it('express-session misses', async () => {
-    const store = new SessionStore({ client, ...options });
+    const store = new SessionStore({ client, bucket: sessionBucket, conflictRule });
     middleware({ store, secret: 'test', resave: false, saveUninitialized: false });
     const session: SessionData = { cookie: { originalMaxAge: null } };
-    await spoil('session/id', ['text', 'null', '7', '[1]', '{"cookie":', '{"user":"ann"}'], async () => {
+    const texts = ['text', 'null', '7', '[1]', '{"cookie":', '{"user":"ann"}'];
+    await spoil(sessionBucket, 'session/id', texts, async () => {
       await promisify(store.touch).call(store, 'id', session);
       expect(await promisify(store.get).call(store, 'id')).toBeNull();
       expect([await promisify(store.all).call(store), await promisify(store.length).call(store)]).toEqual([{}, 0]);

@@ -11,8 +11,9 @@ from datetime import UTC, datetime
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 
+from quorate import QuorateError
 from quorate._adapter import MISS, CacheOptions, decode, encode, is_counter, storage, stored_key
 
 __all__ = ["Cache"]
@@ -25,9 +26,9 @@ class Cache(BaseCache):
     """Keeps pickled values in the bucket in the URL's path, or in `django-cache`.
 
     Without `LOCATION`, it uses the cluster of `quorate.from_env`. With `max_bytes` in `OPTIONS`, the bucket evicts
-    entries at that size per node, unless `when_full` is `reject`. A write that does not fit is skipped and logged.
-    With the option `strict_writes`, it fails instead and keeps the old entry.
-    `add`, `incr` and `decr` are atomic only if the option `conflict_rule` is `strong`, the default.
+    entries at that size per node, unless `when_full` is `reject`. A `set` that does not fit is skipped and logged,
+    unless the old entry stays or the option `strict_writes` is set.
+    `add`, `incr` and `decr` are never skipped, and are atomic only if the option `conflict_rule` is `strong`, the default.
     """
 
     def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
@@ -35,8 +36,10 @@ class Cache(BaseCache):
         # Django's own options are in upper case, and those of its Redis and Memcached backends in lower case.
         options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
         url = location if isinstance(location, str) else ",".join(location)
-        limits = CacheOptions(options.get("max_bytes"), options.get("when_full"), bool(options.get("strict_writes")))
-        self._storage = storage(url, "django-cache", options.get("conflict_rule", "strong"), limits)
+        limits = options.get("max_bytes"), options.get("when_full"), bool(options.get("strict_writes"))
+        has_usual_keys = self.key_func is default_key_func and type(self).make_key is BaseCache.make_key
+        cache = CacheOptions(*limits, f"{self.key_prefix}:" if has_usual_keys else "", "pickle")
+        self._storage = storage(url, "django-cache", options.get("conflict_rule", "strong"), cache)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         value = self._storage.load(self._key(key, version), _decode)
@@ -49,11 +52,23 @@ class Cache(BaseCache):
         return self._storage.add(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout), _decode)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        self._storage.set(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
+        self._storage.set(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout), is_reported=False)
+
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """Unlike `add`, this skips a write that does not fit, because it promises only a value."""
+        if (value := self.get(key, MISS, version)) is not MISS:
+            return value
+        value = default() if callable(default) else default
+        try:
+            self.add(key, value, timeout, version)
+        except QuorateError as error:
+            if not self._storage.suppresses(error):
+                raise
+        return self.get(key, value, version)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         # Before cluster version 4, `Bucket.expire` cannot shorten a TTL in a last-writer-wins bucket.
-        return self._storage.replace(self._key(key, version), None, self._ttl(timeout), _decode)
+        return self._storage.touch(self._key(key, version), self._ttl(timeout), _decode)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._storage.delete(self._key(key, version))
@@ -72,7 +87,7 @@ class Cache(BaseCache):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self._key(key, version) for key in keys}
-        results = zip(names, self._storage.bucket.get_many(names.values(), raise_errors=True), strict=True)
+        results = zip(names, self._storage.bucket.get_many(names.values()), strict=True)
         return {key: value for key, found in results if (value := self._storage.decoded(found, _decode)) is not MISS}
 
     def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
@@ -81,17 +96,21 @@ class Cache(BaseCache):
         return [key for key, is_stored in results if not is_stored]
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        for error in self._storage.delete_many([self._key(key, version) for key in keys]):
-            if error is not None:
-                raise error
+        self._storage.delete_many([self._key(key, version) for key in keys])
 
     def clear(self) -> None:
+        """Deletes the entries that have this cache's `KEY_PREFIX`, and no other keys."""
         self._storage.clear()
 
     # The base class runs the other async methods in a thread. It would split these into single reads and writes.
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        return await sync_to_async(self.get_or_set)(key, default, timeout, version)
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         return await sync_to_async(self.get_many)(keys, version)

@@ -13,7 +13,19 @@ from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.core import signing
 
-from quorate._adapter import LOGGED_OUT, MISS, Fields, Storage, session_fields, sibling_logout_ttl, storage, stored_key
+from quorate import ConflictError
+from quorate._adapter import (
+    LOGGED_OUT,
+    MISS,
+    Fields,
+    Storage,
+    is_over,
+    session_fields,
+    sibling_logout_expiry,
+    storage,
+    stored_key,
+)
+from quorate._session_merge import SessionMerger
 
 __all__ = ["SessionStore"]
 
@@ -24,7 +36,8 @@ class SessionStore(SessionBase):
     The bucket is strong, unless `SESSION_QUORATE_CONFLICT_RULE` is `siblings`.
 
     Without `SESSION_QUORATE_URL`, it uses the cluster of `quorate.from_env`. Saving a session that another request has
-    deleted raises `UpdateError`. The base class provides the async methods.
+    deleted raises `UpdateError`. Of concurrent saves one wins whole, and a removed field stays removed. The base class
+    provides the async methods.
     """
 
     # Members of the base class that every engine uses, but that django-stubs omits or declares read-only.
@@ -32,14 +45,19 @@ class SessionStore(SessionBase):
     _get_session: Any
     _get_new_session_key: Any
 
+    _loaded: bytes | None = None
+    """The session as this request has last read or saved it."""
+
     def exists(self, session_key: str | None) -> bool:
         return session_key is not None and _storage().load(_key(session_key), self._decode) is not MISS
 
     def load(self) -> dict[str, Any]:
-        fields: Fields = MISS if self.session_key is None else _storage().load(_key(self.session_key), self._decode)
-        if fields is MISS:
+        found = None if self.session_key is None else _storage().get(_key(self.session_key))
+        fields: Fields = _storage().decoded(found, self._decode)
+        if found is None or fields is MISS:
             self._session_key = None
             return {}
+        self._loaded = found.value
         return fields
 
     def create(self) -> None:
@@ -56,12 +74,13 @@ class SessionStore(SessionBase):
         if self.session_key is None:
             self.create()
             return
-        key, value, ttl = _key(self.session_key), self.encode(data).encode(), self.get_expiry_age()
+        key, value = _key(self.session_key), self.encode(data).encode()
         if must_create:
-            if not _storage().add(key, value, ttl, self._decode):
+            if not _storage().add(key, value, self.get_expiry_age(), self._decode):
                 raise CreateError
-        elif not _storage().replace(key, value, ttl):
+        elif not self._replace(key, value):
             raise UpdateError
+        self._loaded = value
 
     def delete(self, session_key: str | None = None) -> None:
         if not (name := session_key or self.session_key):
@@ -70,11 +89,27 @@ class SessionStore(SessionBase):
         if _storage().rule == "strong":
             bucket.delete(key)
         else:
-            bucket.put(key, LOGGED_OUT, ttl=sibling_logout_ttl(bucket.get(key)))
+            bucket.put(key, LOGGED_OUT, **sibling_logout_expiry(bucket.get(key)))
 
     @classmethod
     def clear_expired(cls) -> None:
         """Does nothing, because sessions expire by themselves."""
+
+    def _replace(self, key: bytes, own: bytes) -> bool:
+        """Saves the session unless it has been deleted, and returns whether it still existed."""
+        while (found := _storage().get(key)) is not None:
+            value, ttl = own, self.get_expiry_age()
+            stored = MISS if found.value == self._loaded else _storage().decoded(found, self._decode)
+            if self._loaded is not None and stored is not MISS:
+                merger = SessionMerger(None, self.serializer().dumps)
+                fields, _ = merger.merge(self._decode(self._loaded), self._decode(own), [stored])
+                value, ttl = self.encode(fields).encode(), self.get_expiry_age(expiry=fields.get("_session_expiry"))
+            if is_over(ttl):
+                return _storage().delete(key)
+            with suppress(ConflictError):
+                _storage().bucket.put(key, value, context=found.context, ttl=ttl)
+                return True
+        return False
 
     def _decode(self, data: bytes) -> Fields:
         if type(self).decode is not SessionBase.decode:
