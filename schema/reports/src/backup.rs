@@ -195,8 +195,19 @@ impl BackupHistory {
         }
         self.backups.retain(|known| *known != backup);
         self.backups.insert(0, backup);
-        self.backups.truncate(HISTORY_MAX);
+        while self.backups.len() > HISTORY_MAX {
+            // A frequent schedule must not make the cluster forget its other locations.
+            let is_superseded =
+                |at: &usize| self.backups[..*at].iter().any(|it| it.location == self.backups[*at].location);
+            let oldest = (0..self.backups.len()).rfind(is_superseded);
+            self.backups.remove(oldest.unwrap_or(HISTORY_MAX));
+        }
         serde_json::to_vec(&self.backups).expect("strings and numbers are serializable")
+    }
+
+    /// The latest backup that was made in a location.
+    pub fn latest_in(&self, location: &str) -> Option<&BackupSummary> {
+        self.backups.iter().find(|backup| backup.location.chars().eq(location.chars().take(TEXT_CHARS_MAX)))
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use admin::{
     AdminError, ErrorKind,
-    backup::{self, BackupAction, BackupReport, BackupSummary},
+    backup::{self, BackupAction, BackupHistory, BackupReport, BackupSummary},
     client::{ClusterConnection, cluster_ms, sleep},
     format, upgrade,
 };
@@ -18,7 +18,7 @@ use crate::{
     export::{Export, Previous},
     lock::{LEASE, Lock, relocking},
     majority::MajorityReader,
-    manifest::{Manifest, Properties, decode_users, encode_users},
+    manifest::{Manifest, Properties, decode_users, encode_users, ids},
     prune::prune_ahead,
     random, refused,
 };
@@ -42,6 +42,8 @@ pub struct CreateOptions {
     pub is_repeated: bool,
     /// True for a full backup, which shares no segment files with earlier backups.
     pub is_full: bool,
+    /// True if the location may have lost the backups that the cluster made there.
+    pub starts_over: bool,
     /// How long to retry while a partition has no majority.
     pub wait: Duration,
 }
@@ -64,6 +66,9 @@ pub async fn create(
     let history = backup::history(connection).await?;
     if let Some(id) = &history.restoring {
         return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was written")));
+    }
+    if !options.starts_over {
+        check_not_emptied(repository, &history).await?;
     }
     let layout = connection.layout();
     let ring = format!("{:032x}", layout.cluster);
@@ -94,7 +99,7 @@ pub async fn create(
         }
         let is_exclusive = match base {
             Some(base) if base.restored_ms == restored_ms => base.is_exclusive,
-            Some(base) => check_succession(base, restored_ms, &report, observer).map(|()| false)?,
+            Some(base) => check_succession(base, restored_ms, observer).map(|()| false)?,
             None => options.is_full,
         };
         let elapsed = base.map(|base| Duration::from_millis(started_ms.abs_diff(base.summary.started_ms)));
@@ -142,18 +147,29 @@ pub async fn make_room(
     Ok(prune_ahead(repository, retention, observer).await?.removed.len())
 }
 
-/// Decides between clusters of one lineage: a restored copy continues the backups only while its original makes none.
-fn check_succession(latest: &Manifest, restored_ms: u64, report: &BackupReport, observer: &dyn Observer) -> Result<()> {
-    let BackupSummary { id, finished_ms, .. } = &latest.summary;
-    let is_known = report.history.backups.iter().any(|known| known.id == *id && known.finished_ms == *finished_ms);
+/// Fails if the location has lost all its backups, as a folder does whose volume is not mounted. The error is not a
+/// refusal, so that schedules try again.
+async fn check_not_emptied(repository: &Repository, history: &BackupHistory) -> Result<()> {
+    let location = &repository.location.name;
+    let Some(BackupSummary { id, .. }) = history.latest_in(location) else { return Ok(()) };
+    if !ids(repository).await?.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{location} has no backups, although backup {id} was made there; nothing was written");
+    Err(AdminError::failed(message).next("mount its volume or, if you have deleted the backups, pass --start-over"))
+}
+
+/// Decides between clusters of one lineage. A restored copy may be a drill, whose backups would bury and then prune those
+/// of its original, so it must take the location over explicitly.
+fn check_succession(latest: &Manifest, restored_ms: u64, observer: &dyn Observer) -> Result<()> {
     let (writer, is_refused) = match restored_ms > latest.restored_ms {
-        true => ("the cluster of which this one is a restored copy", *finished_ms > restored_ms && !is_known),
+        true => ("the cluster of which this one is a restored copy", true),
         false => ("a restored copy of this cluster", latest.is_exclusive),
     };
-    let message = format!("the latest backup, {id}, was made by {writer}");
+    let message = format!("the latest backup, {}, was made by {writer}", latest.summary.id);
     if is_refused {
-        return Err(refused(format!("{message}, which still uses this location; nothing was written"))
-            .next("use another location, or take this one over with --full"));
+        return Err(refused(format!("{message}; nothing was written"))
+            .next("use another location or, if this cluster replaces that one, take the location over with --full"));
     }
     observer
         .note(&format!("warning: {message}, and is now superseded; if both clusters run, give each its own location"));

@@ -64,9 +64,13 @@ pub enum Backup {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("retention").multiple(true)))]
 pub struct Create {
-    /// Copy everything, and share no files with earlier backups.
+    /// Copy everything, and share no files with earlier backups. This also takes over another cluster's location.
     #[arg(long)]
     full: bool,
+
+    /// Accept a location whose backups have all been deleted. Otherwise that is an error: its volume may be unmounted.
+    #[arg(long)]
+    start_over: bool,
 
     /// Back up at this interval until stopped, and prune hourly by any --keep options. Enables the change log for all
     /// buckets.
@@ -145,7 +149,13 @@ impl Create {
     fn run(self) -> Result<Exit, CommandError> {
         let Online { storage, wait_timeout, cluster } = &self.online;
         self.keep.confirm()?;
-        let options = CreateOptions { every: self.every, is_repeated: false, is_full: self.full, wait: *wait_timeout };
+        let options = CreateOptions {
+            every: self.every,
+            is_repeated: false,
+            is_full: self.full,
+            starts_over: self.start_over,
+            wait: *wait_timeout,
+        };
         let created = client::with_connection(cluster, async |connection| {
             storage
                 .run(true, async |to, terminal| match self.every {
@@ -182,7 +192,7 @@ impl Create {
             let may_recover = options.is_repeated || may_gain_room;
             match created {
                 Ok(created) => {
-                    (options.is_full, options.is_repeated) = (false, true);
+                    (options.is_full, options.starts_over, options.is_repeated) = (false, false, true);
                     let (text, is_json) = (describe(&created), self.online.cluster.output == Output::Json);
                     // A closed output is no reason to stop backing up.
                     drop(output::print_line(if is_json { json!(created).to_string() } else { text }));

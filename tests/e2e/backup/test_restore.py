@@ -81,7 +81,8 @@ def test_a_cluster_of_another_size_gets_the_data_rules_and_users(tmp_path):
             with pytest.raises(quorate.ConflictError):
                 seats.put("lease", "other", context=quorate.Context.ABSENT)
         assert "not empty" in command.run("backup restore", folder, code=8)
-        assert command("backup create", folder)["incremental"]
+        assert "restored copy" in command.run("backup create", folder, code=8)
+        command("backup create --full", folder)
     assert len(command("backup prune --keep 1 --dry-run", folder)["removed"]) == 2
     assert command("backup prune --keep 1 --keep-within 1h", folder)["removed"] == []
     assert len(command("backup prune --keep 1", folder)["removed"]) == 2

@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import shutil
 import stat
 import subprocess
 import time
@@ -68,12 +69,36 @@ def test_damage_is_replaced_and_a_restored_copy_yields_to_its_original(tmp_path)
         assert metric(first.nodes[0], "quorate_backup_damaged") == 1
         assert copy("backup restore", tmp_path)["keys"] == 20
 
-        for command in (copy, original):
-            assert "superseded" in warnings_of(command, "backup create", tmp_path)
+        backups = original("backup list", tmp_path)["backups"]
+        for line in ("backup create --keep 1", "backup create --every 1s --keep 1"):
+            assert "--full" in copy.run(line, tmp_path, code=8)
+        assert [it["id"] for it in original("backup list", tmp_path)["backups"]] == [it["id"] for it in backups]
+        original("backup create", tmp_path)
         assert "restored copy" in copy.run("backup create", tmp_path, code=8)
         copy("backup create --full", tmp_path)
         copy("backup create", tmp_path)
         assert "restored copy" in original.run("backup create", tmp_path, code=8)
+
+
+def test_a_location_that_has_lost_its_backups_is_not_filled_again(tmp_path):
+    mount, volume = tmp_path / "mount", tmp_path / "volume"
+    with Cluster(1) as cluster:
+        command = Command(cluster)
+        command.fill(20)
+        command("backup create", mount / "shop")
+        # Another schedule, with more backups than the cluster's history holds.
+        for _ in range(21):
+            command("backup create", tmp_path / "other")
+        mount.rename(volume)
+        mount.mkdir()
+        for line in ("backup create", "backup create --full", "backup create --every 1s"):
+            assert "mount its volume" in command.run(line, mount / "shop", code=1)
+        assert [path for path in mount.rglob("*") if path.is_file()] == []
+        shutil.rmtree(mount)
+        volume.rename(mount)
+        assert command("backup create", mount / "shop")["incremental"]
+        shutil.rmtree(mount)
+        assert command("backup create --start-over", mount / "shop")["records"] == 20
 
 
 @pytest.mark.long
