@@ -171,10 +171,19 @@ fn request_leave(
         .collect();
     // Earlier layouts count, so that the request can be repeated after its node is gone.
     let known = || ring.layouts().flat_map(|layout| &layout.members).chain(&newcomers);
-    if let Some(name) = names.iter().find(|name| !all_except && !known().any(|member| is_named(layout, member, name))) {
-        return Err(refused(format!("the ring has no node {name}")));
-    }
     let entries = marks(Mark::Leave, layout, select(layout, names, all_except), true);
+    // A list of the nodes that stay may name future ones. But if a member would leave, the name may be its own, mistyped.
+    if let Some(name) = names.iter().find(|name| !known().any(|member| is_named(layout, member, name))) {
+        if !all_except {
+            return Err(refused(format!("the ring has no node {name}")));
+        }
+        if let Some(member) = select(layout, names, true).next() {
+            let leaver = &member.name;
+            return Err(refused(format!(
+                "the ring has no node {name}, and {leaver} would leave; correct or omit that name"
+            )));
+        }
+    }
     if !entries.is_empty() {
         let policy = policy.ok_or_else(|| refused(format!("{}, or use `quorate ring stage leave`", Wait::Off)))?;
         let stays =

@@ -236,3 +236,12 @@ fn a_moved_node_is_not_ready_before_its_address_is_committed() {
     fleet.wait_until_ready([2]);
     assert!(fleet.run("autopilot set --remove-dead-after 1").expect(2).err.contains("unit"));
 }
+
+#[test]
+fn a_mistyped_name_among_the_nodes_that_stay_makes_no_node_leave() {
+    let fleet = Fleet::with_autopilot(4);
+    let refused = fleet.run("node leave --all-except n1,n2,n3,m4").expect(8).err;
+    assert!(refused.contains("no node m4, and n4 would leave"), "{refused}");
+    fleet.run("node leave --all-except n1,n2,n3,n4,n5").expect(0);
+    assert!(fleet.json("autopilot status")["leaving"].as_array().unwrap().is_empty());
+}

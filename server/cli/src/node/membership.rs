@@ -30,7 +30,7 @@ pub struct Leave {
     #[arg(value_name = "NODE", value_delimiter = ',', value_parser = trimmed, required_unless_present = "all_except")]
     names: Vec<String>,
 
-    /// Remove all nodes other than these. Entries that are not in the ring are ignored.
+    /// Remove all nodes other than these. If any node would leave, all of these must be in the ring.
     #[arg(long, value_name = "NODE,…", value_delimiter = ',', value_parser = trimmed, conflicts_with = "names")]
     all_except: Vec<String>,
 
