@@ -35,7 +35,7 @@ fn counters_sets_and_maps_are_changed_and_shown() {
         "set remove tags jam",
         "map put ann city Oslo",
         "map put ann zip 10115 --type string",
-        "map put ann debt -1.50",
+        "map put ann debt -1.50 --type json",
         "map increment ann visits 3",
         "map increment ann calls",
         "map increment ann gone",
@@ -52,6 +52,11 @@ fn counters_sets_and_maps_are_changed_and_shown() {
     assert_eq!(ask("kv map top ann 1")["top"], json!([["visits", 3]]));
 
     run("kv map put ann city Bergen --type json").expect(2);
+    for ambiguous in ["put ann zip 10115", "put ann zip null", "edit ann --put city=Bergen --put zip=1e3"] {
+        assert!(run(&format!("kv map {ambiguous}")).expect(2).err.contains("--type string"), "{ambiguous}");
+    }
+    print("kv map edit ann --put zip=10115 --type string");
+    assert_eq!(print("kv map get ann"), map);
     for wrong in ["kv set add tea x", "kv counter get tags", "kv map increment ann city"] {
         assert!(run(wrong).expect(8).err.contains("wrong type"), "{wrong}");
     }

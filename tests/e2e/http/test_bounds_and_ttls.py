@@ -50,7 +50,7 @@ def test_concurrent_buyers_take_exactly_the_stock_while_its_ttl_changes(node, db
 
 
 def test_ttls_above_a_year_are_set_shortened_and_removed(node, db):
-    kv(node, "map edit m --put url=a=b --put n=1 --increment n=2 --remove url --ttl 400d --level quorum")
+    kv(node, "map edit m --put url=a=b --put n=1 --type auto --increment n=2 --remove url --ttl 400d --level quorum")
     assert days_left(db.get("m")) == 400
     assert (post(node, "default/touch/m?ttl=900d"), days_left(db.get("m"))) == (204, 900)
     assert (kv(node, "expire m --ttl 500d"), days_left(db.get("m"))) == ("TTL set", 500)

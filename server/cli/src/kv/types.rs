@@ -80,7 +80,7 @@ pub enum Map {
 
 Examples:
   quorate kv map put ann city Oslo
-  quorate kv map put ann address '{\"street\":\"Main\",\"number\":3}'
+  quorate kv map put ann address '{\"street\":\"Main\",\"number\":3}' --type json
   quorate kv map put ann zip 10115 --type string")]
     Put {
         #[command(flatten)]
@@ -90,13 +90,12 @@ Examples:
         #[arg(value_name = "FIELD", allow_negative_numbers = true)]
         field: String,
 
-        /// The value: JSON, or any other text as a string.
+        /// The value: a string, or JSON.
         #[arg(value_name = "VALUE", allow_negative_numbers = true)]
         value: String,
 
-        /// How to interpret VALUE.
-        #[arg(long = "type", value_name = "TYPE", default_value = "auto", ignore_case = true)]
-        notation: Notation,
+        #[command(flatten)]
+        value_type: ValueType,
     },
     /// Add to a field of a map that is absent or an integer.
     Increment {
@@ -129,9 +128,12 @@ Example:
         #[command(flatten)]
         change: Change,
 
-        /// Set a field to JSON, or to any other text as a string.
+        /// Set a field to a string, or to JSON.
         #[arg(long, value_name = "FIELD=VALUE", value_parser = assignment::<String>)]
         put: Vec<(String, String)>,
+
+        #[command(flatten)]
+        value_type: ValueType,
 
         /// Add to a field that is absent or an integer.
         #[arg(long, value_name = "FIELD=NUMBER", value_parser = assignment::<i64>)]
@@ -156,8 +158,15 @@ Example:
     Delete(Subject),
 }
 
+#[derive(Debug, Args)]
+pub struct ValueType {
+    /// How to interpret VALUE. Required if it is valid JSON, such as 10115 or true; other text is a string.
+    #[arg(long = "type", value_name = "TYPE", ignore_case = true)]
+    notation: Option<Notation>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Notation {
+enum Notation {
     /// JSON if it is valid JSON, otherwise a string.
     Auto,
     /// JSON; anything else is an error.
@@ -220,8 +229,8 @@ impl Set {
 impl Map {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         match self {
-            Self::Put { change, field, value, notation } => {
-                let json = notation.json(change.text("value", &value)?)?;
+            Self::Put { change, field, value, value_type } => {
+                let json = value_type.json(change.text("value", &value)?)?;
                 change.apply(Kind::Map, [change.text("field", &field).map(|field| Edit::Put(field, json))])
             }
             Self::Increment { change, field, by } => {
@@ -230,9 +239,9 @@ impl Map {
             Self::Remove { change, fields } => {
                 change.apply(Kind::Map, fields.iter().map(|field| change.text("field", field).map(Edit::Remove)))
             }
-            Self::Edit { change, put, increment, remove } => {
+            Self::Edit { change, put, value_type, increment, remove } => {
                 let name = |field: &str| change.text("field", field);
-                let json = |value: &str| Notation::Auto.json(change.text("value", value)?);
+                let json = |value: &str| value_type.json(change.text("value", value)?);
                 let edits = (remove.iter().map(|field| name(field).map(Edit::Remove)))
                     .chain(put.iter().map(|(field, value)| Ok(Edit::Put(name(field)?, json(value)?))))
                     .chain(increment.iter().map(|(field, by)| Ok(Edit::Increment(name(field)?, *by))));
@@ -245,12 +254,14 @@ impl Map {
     }
 }
 
-impl Notation {
-    fn json(self, value: String) -> Result<String, CommandError> {
-        match (self, readable::compact(&value)) {
-            (Self::Auto | Self::Json, Ok(json)) => Ok(json),
-            (Self::Json, Err(error)) => Err(CommandError::usage(format!("the value is not JSON: {error}"))),
-            (Self::Auto | Self::String, _) => Ok(Value::from(value).to_string()),
+impl ValueType {
+    fn json(&self, value: String) -> Result<String, CommandError> {
+        match (self.notation, readable::compact(&value)) {
+            (Some(Notation::Auto | Notation::Json), Ok(json)) => Ok(json),
+            (Some(Notation::Json), Err(error)) => Err(CommandError::usage(format!("the value is not JSON: {error}"))),
+            (None, Ok(_)) => Err(CommandError::usage("the value can be a string or JSON; nothing was written")
+                .next("add --type string or --type json")),
+            (Some(Notation::String), _) | (None | Some(Notation::Auto), Err(_)) => Ok(Value::from(value).to_string()),
         }
     }
 }
