@@ -243,6 +243,7 @@ const ADMIN_RANKS: &[(&str, u8)] = &[
     ("upgrade", 2),
     ("users", 2),
     ("bucket", 3),
+    ("limits", 3),
     ("reap", 3),
     ("status", 3),
 ];

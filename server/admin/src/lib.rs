@@ -21,6 +21,7 @@ pub mod format;
 pub mod hot_keys;
 pub mod key_inspection;
 pub mod kv;
+pub mod limits;
 pub mod load;
 pub mod reap;
 pub mod regions;

@@ -87,7 +87,7 @@ def test_a_drop_is_refused_by_protection_and_undone_although_the_bucket_was_writ
             described = command("bucket describe default")
             return [described[name] for name in ("conflict_rule", "level", "limits")]
 
-        command("bucket set default --conflict-rule lww --level all --max-bytes 9MB --deletion-protection on")
+        command("bucket set default --conflict-rule lww --yes --level all --max-bytes 9MB --deletion-protection on")
         command.fill(3)
         assert "deletion protection" in command.run("bucket drop default --yes", code=8)
         expected = settings()
@@ -107,7 +107,7 @@ def test_settings_that_were_removed_on_purpose_stay_removed_although_no_key_surv
     with Cluster(1) as cluster:
         command = Command(cluster)
         for line in ("bucket drop default --yes", "kv put 0 old"):
-            command("bucket set default --conflict-rule lww --max-bytes 9MB")
+            command("bucket set default --conflict-rule lww --yes --max-bytes 9MB")
             command(line)
         command("backup create", tmp_path)
         command("bucket set default --conflict-rule siblings --max-bytes 0 --yes")
@@ -124,7 +124,7 @@ def test_a_drop_by_a_released_client_is_undone(tmp_path):
     subprocess.run([ROOT / "tests/compat/build-releases", releases], check=True)
     with Cluster(3) as cluster:
         command = Command(cluster)
-        command("bucket set default --conflict-rule lww")
+        command("bucket set default --conflict-rule lww --yes")
         command.fill(3)
         command("backup create", tmp_path)
         drop = [releases / "bab6b04b/quorate", "bucket", "drop", "default", "--yes"]

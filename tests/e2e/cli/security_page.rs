@@ -57,7 +57,7 @@ quorate ring plan > plan || true; fails grep shop-carts plan
 shop bucket list > own 2>/dev/null; test "$(awk 'NR > 2 { printf "%s ", $1 }' own)" = "carts shop-carts shop-orders "
 quorate bucket limit shop-orders --stored 1MB >/dev/null
 until_so 'shop bucket describe shop-orders | grep "quorum.* stored" >/dev/null'
-fails shop bucket limit shop-orders; grep -q "only operators" refused
+fails shop bucket limit shop-orders --stored 0; grep -q "only operators" refused
 fails shop bucket create shop-more --level all --stored 1GB; grep -q "only operators" refused
 fails shop bucket drop orders --yes; grep -q "may not administer bucket orders" refused
 shop auth grant visitor --read shop-orders | grep "visitor .*read shop-orders" >/dev/null

@@ -52,9 +52,9 @@ def test_a_scan_at_level_one_omits_hidden_values(ring: Region) -> None:
     ("name", "command", "winners"),
     [
         ("dropped", "bucket drop dropped --yes", 0),
-        ("siblings", "bucket set siblings --conflict-rule siblings", 2),
+        ("siblings", "bucket set siblings --conflict-rule siblings --yes", 2),
         ("strong", "bucket set strong --conflict-rule strong --yes", 2),
-        ("staged", "ring stage bucket staged --conflict-rule siblings", 2),
+        ("staged", "ring stage bucket staged --conflict-rule siblings --yes", 2),
     ],
 )
 def test_hidden_values_do_not_return(ring: Region, name: str, command: str, winners: int) -> None:
@@ -77,7 +77,7 @@ def test_a_value_does_not_return_if_no_owner_has_both_it_and_the_winner() -> Non
             node.wait_for_log("serving")
             ring.connect().bucket("b", level="one").put_many(dict.fromkeys(keys, value))
         ring.revive()
-        ring.run("bucket set b --conflict-rule siblings")
+        ring.run("bucket set b --conflict-rule siblings --yes")
         wait_for_rule_change(ring, "b")
         bucket = ring.db.bucket("b", level="all")
         assert [found and list(found.values) for found in map(bucket.get, keys)] == [[b"winner"]] * len(keys)
@@ -88,13 +88,13 @@ def test_hidden_values_do_not_return_in_another_region() -> None:
     with Regions() as regions:
         eu, us = regions.linked({"buckets.b.conflict_rule": "lww"}, eu=1, us=1)
         hide_values(eu, "b")
-        eu.run("bucket set b --conflict-rule siblings")
+        eu.run("bucket set b --conflict-rule siblings --yes")
         wait_for_rule_change(us, "b")
         assert values(us, "b") == [b"winner"] * 2
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command", ["bucket drop b --yes", "bucket set b --conflict-rule siblings"])
+@pytest.mark.parametrize("command", ["bucket drop b --yes", "bucket set b --conflict-rule siblings --yes"])
 def test_a_value_that_another_region_has_not_sent_yet_does_not_return(command: str) -> None:
     with Regions() as regions:
         eu, us = regions.linked({"buckets.b.conflict_rule": "lww"}, eu=1, us=1)
@@ -114,7 +114,7 @@ def test_a_value_that_another_region_has_not_sent_yet_does_not_return(command: s
 @pytest.mark.long
 @pytest.mark.parametrize("is_behind", [False, True])
 def test_a_secondary_region_prunes_only_while_the_primary_has_lww(is_behind: bool) -> None:
-    command = "bucket set b --conflict-rule siblings --level all"
+    command = "bucket set b --conflict-rule siblings --yes --level all"
     with Regions() as regions:
         eu, us = (regions.start(name, 1, {"buckets.b.conflict_rule": "lww"}) for name in ("eu", "us"))
         if is_behind:

@@ -146,6 +146,11 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     await button('Settings: logs').click();
     await submit({ 'When full': ['evict'] });
     await page.getByRole('cell', { name: 'evict' }).waitFor();
+    await button('Settings: logs').click();
+    await page.getByLabel('Concurrent').selectOption('siblings');
+    await page.getByText('are discarded').waitFor();
+    assert.equal(await page.getByLabel('I understand').evaluate((box) => box.checkValidity()), false);
+    await page.keyboard.press('Escape');
   });
 
   it('finds a hot key and links to it', async () => {

@@ -63,6 +63,35 @@ pub async fn create(
     set
 }
 
+/// Fails if a change between `siblings` and `lww` could hide or discard values. `confirmation` tells the user how to make
+/// the change anyway.
+pub async fn check_rule_change(
+    connection: &ClusterConnection,
+    name: &str,
+    apply: impl Fn(BucketProperties) -> BucketProperties,
+    confirmation: &str,
+) -> Result<(), AdminError> {
+    let epoch = connection.overview(&[]).await.map_or(0, |overview| overview.epoch);
+    let before = connection.layout_since(epoch).await.bucket(name);
+    let effect = match (before.conflict_rule, apply(before).conflict_rule) {
+        (ConflictRule::Siblings, ConflictRule::LastWriterWins) => {
+            "lww would hide all but one of each key's siblings, and refuse changes to counters, sets and maps"
+        }
+        (ConflictRule::LastWriterWins, ConflictRule::Siblings) => {
+            "siblings would discard the values that lww has hidden"
+        }
+        (ConflictRule::Siblings, ConflictRule::Siblings)
+        | (ConflictRule::LastWriterWins, ConflictRule::LastWriterWins)
+        | (ConflictRule::Strong, _)
+        | (_, ConflictRule::Strong) => return Ok(()),
+    };
+    let keys = buckets::count_all_keys(connection.client(), name, |_, _| ()).await;
+    if keys.map_err(|error| AdminError::from(error).next(format!("to skip the check for keys, {confirmation}")))? == 0 {
+        return Ok(());
+    }
+    Err(AdminError::invalid(format!("{name} has keys, and the rule {effect}; nothing was changed")).next(confirmation))
+}
+
 /// The result of [`set`].
 pub struct Changed {
     /// The committed ring change; `None` if only options were given.

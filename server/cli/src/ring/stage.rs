@@ -2,6 +2,7 @@
 
 use admin::{
     AdminError,
+    bucket::create::check_rule_change,
     ring::{
         names::Names,
         staged_plan::{StagingReport, stage},
@@ -161,6 +162,10 @@ struct Bucket {
     #[command(flatten)]
     properties: PropertyArguments,
 
+    /// Confirm a change between siblings and last-writer-wins in a bucket that has keys.
+    #[arg(long)]
+    yes: bool,
+
     #[command(flatten)]
     cluster: Cluster,
 }
@@ -240,6 +245,9 @@ impl StageCommand {
     }
 
     async fn stage(&self, connection: &ClusterConnection, output: Output) -> Result<Exit, CommandError> {
+        if let Self::Bucket(Bucket { bucket, properties, yes: false, .. }) = self {
+            properties.check_rule_change(connection, bucket).await?;
+        }
         let StagingReport { staging, names } =
             stage(connection, |layout, names, staged| self.changes(layout, names, staged)).await?;
         if output == Output::Json {
@@ -310,6 +318,14 @@ impl Bucket {
 impl PropertyArguments {
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self { level: None, r: None, w: None, conflict_rule: None })
+    }
+
+    /// Fails if the change of the conflict rule needs `--yes`.
+    pub(crate) async fn check_rule_change(&self, connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
+        if self.conflict_rule.is_none() {
+            return Ok(());
+        }
+        check_rule_change(connection, name, |before| self.apply(before), "repeat the command with --yes").await
     }
 
     pub(crate) fn apply(&self, mut properties: BucketProperties) -> BucketProperties {

@@ -14,6 +14,12 @@ export const COUNTED_MAX = 50_000;
 
 /** @type {Record<string, string>} */
 const RULES = { siblings: 'Keep siblings', lww: 'Last writer wins', strong: 'Strong' };
+/** @type {Record<string, string>} */
+const RULE_EFFECTS = {
+  siblings: 'The values that lost to a later write are discarded.',
+  lww: 'All but one of each key’s siblings are hidden, and counters, sets and maps refuse changes.',
+  strong: 'A strong bucket always needs a majority of owners.',
+};
 const LEVELS = { one: 'one', available: 'available', quorum: 'quorum', all: 'all' };
 
 /** @type {Properties} */
@@ -120,8 +126,11 @@ const actions = (app, one) =>
     rowAction('Drop', one.bucket, () => drop(app, one.bucket)),
   );
 
-/** @param {Properties} properties */
-function propertyFields({ conflict_rule: rule, level, r, w }) {
+/**
+ * @param {Properties} properties
+ * @param {boolean} exists Whether the bucket may have keys.
+ */
+function propertyFields({ conflict_rule: rule, level, r, w }, exists) {
   const owners = { type: 'number', min: 0, placeholder: 'default' };
   const consistency = el(
     'fieldset',
@@ -130,12 +139,13 @@ function propertyFields({ conflict_rule: rule, level, r, w }) {
     field('Owners per read (r)', { name: 'r', value: r || '', ...owners }),
     field('Owners per write (w)', { name: 'w', value: w || '', ...owners }),
   );
+  const effect = el('p', {});
   const warning = el(
     'fieldset',
     { hidden: true, disabled: true },
     note(
       'warning',
-      el('p', {}, 'A strong bucket always needs a majority of owners.'),
+      effect,
       el(
         'label.check',
         {},
@@ -148,7 +158,9 @@ function propertyFields({ conflict_rule: rule, level, r, w }) {
   const onchange = ({ target }) => {
     const isStrong = target.value === 'strong';
     Object.assign(consistency, { hidden: isStrong, disabled: isStrong });
-    Object.assign(warning, { hidden: !isStrong, disabled: !isStrong });
+    const needsConsent = isStrong || (exists && target.value !== rule);
+    effect.textContent = RULE_EFFECTS[target.value];
+    Object.assign(warning, { hidden: !needsConsent, disabled: !needsConsent });
   };
   return [choice('Concurrent writes', { name: 'rule', value: rule, onchange }, RULES), consistency, warning];
 }
@@ -185,7 +197,7 @@ function edited(values, before) {
 function create(app) {
   const content = [
     field('Name', { name: 'bucket', ...NAME }, isOperator(app) ? undefined : `You own ${owned(app).join(', ')}`),
-    propertyFields(DEFAULTS),
+    propertyFields(DEFAULTS, false),
     storageFields(STORAGE),
     isOperator(app) && limitFields(NO_LIMITS),
   ];
@@ -213,7 +225,7 @@ function create(app) {
  * @param {Bucket} bucket
  */
 function configure(app, { bucket, ...before }) {
-  const content = [before.conflict_rule !== 'strong' && propertyFields(before), storageFields(before)];
+  const content = [before.conflict_rule !== 'strong' && propertyFields(before, true), storageFields(before)];
   dialog({ title: `Settings of ${bucket}`, content, confirm: 'Save' }, async (values) => {
     await send('PATCH', confirmedPath(bucket), edited(values, before));
     notify('ok', `Saved the settings of ${bucket}.`);

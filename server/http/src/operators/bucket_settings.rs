@@ -3,7 +3,7 @@
 use admin::{
     AdminError,
     bucket::{Compression, OptionChange, WhenFull, create, settings},
-    client::{UsersRequest, parse_conflict_rule},
+    client::{Limits, parse_conflict_rule},
     ring::commit,
     users,
 };
@@ -57,7 +57,7 @@ pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers
 pub(crate) async fn create(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
     let (head, NewBucket { bucket, properties, limits }) = read(&gateway, &origin, request).await?;
     let options = properties.options()?;
-    let (name, apply, limits) = (bucket_of(&bucket)?, properties.parse()?, limits.parse()?);
+    let (name, apply, limits) = (bucket_of(&bucket)?, properties.parse()?, limits.parse()?.apply(Limits::default()));
     ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
         let properties = create::checked(apply(BucketProperties::default()))?;
         create::check_absent(&connection, &name).await?;
@@ -75,9 +75,13 @@ pub(crate) async fn set(
     let (head, properties): (_, PropertyFields) = read(&gateway, &origin, request).await?;
     let options = properties.options()?;
     let is_named = !matches!(properties, PropertyFields { conflict_rule: None, level: None, r: None, w: None, .. });
+    let names_rule = properties.conflict_rule.is_some();
     let (name, apply) = (bucket_of(&name)?, properties.parse()?);
     let is_confirmed = Parameters::of(&head.uri, &["confirm"])?.confirm.as_ref() == Some(&name);
     ask(&gateway, &origin, (&Uri::default(), &head.headers), move |connection| async move {
+        if names_rule && !is_confirmed {
+            create::check_rule_change(&connection, &name, &apply, &format!("add ?confirm={name}")).await?;
+        }
         let change = |before| match settings::changed(before, &apply)? {
             (_, true) if !is_confirmed => Err(AdminError::invalid(format!(
                 "making {name} strong can't be undone; nothing was done. Add ?confirm={name}"
@@ -98,9 +102,7 @@ pub(crate) async fn limit(
     let (head, limits): (_, LimitFields) = read(&gateway, &origin, request).await?;
     let (name, limits) = (bucket_of(&name)?, limits.parse()?);
     ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
-        let known = users::ask(&connection, UsersRequest::Bucket { bucket: name.clone(), limits }).await?.buckets;
-        // The bucket's own quota may be lower.
-        let limits = known.into_iter().find(|(bucket, _)| *bucket == name).map_or(limits, |(_, limits)| limits);
+        let limits = limits.limit_bucket(&connection, &name).await?;
         Ok(json!({"bucket": name, "limits": users::limits_as_json(&limits)}))
     })
     .await

@@ -3,17 +3,17 @@
 
 use std::{fmt::Display, time::Duration};
 
-use admin::{client::Limits, format::parse_duration};
+use admin::{format::parse_duration, limits::LimitChange};
 use daemon::config::parse_bytes;
 use serde::Deserialize;
 
 use crate::problem::Problem;
 
-/// The limits of a bucket or a user. An omitted limit is removed.
+/// The limits of a bucket or a user. An omitted limit is kept, and 0 removes one.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct LimitFields {
-    operations_per_second: u32,
+    operations_per_second: Option<u32>,
     bytes_per_second: Option<Size>,
     stored_bytes: Option<Size>,
 }
@@ -26,11 +26,11 @@ pub(super) enum Size {
 }
 
 impl LimitFields {
-    pub(super) fn parse(self) -> Result<Limits, Problem> {
-        Ok(Limits {
+    pub(super) fn parse(self) -> Result<LimitChange, Problem> {
+        Ok(LimitChange {
             operations: self.operations_per_second,
-            bytes: size("bytes_per_second", self.bytes_per_second)?.unwrap_or(0),
-            stored_bytes: size("stored_bytes", self.stored_bytes)?.unwrap_or(0),
+            bytes: size("bytes_per_second", self.bytes_per_second)?,
+            stored_bytes: size("stored_bytes", self.stored_bytes)?,
         })
     }
 }

@@ -95,8 +95,14 @@ pub(crate) async fn change(
     let (head, Changes { grant, revoke, limits }) = read(&gateway, &origin, request).await?;
     let (grant, revoke, limits) =
         (parse_rights(grant)?, parse_rights(revoke)?, limits.map(LimitFields::parse).transpose()?);
-    let change = UserChange { name, grant, revoke, limits, ..UserChange::default() };
-    ask(&gateway, &origin, (&head.uri, &head.headers), |connection| update(connection, change, None)).await
+    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+        let mut change = UserChange { name, grant, revoke, ..UserChange::default() };
+        if let Some(limits) = limits {
+            change.limits = Some(limits.for_user(&connection, &change.name).await?);
+        }
+        update(connection, change, None).await
+    })
+    .await
 }
 
 pub(crate) async fn remove(
