@@ -16,6 +16,7 @@ from cluster import Cluster, binary, free_port
 from redis_server import Redis, Relay, valkey, wait_until
 
 LATER = int(time.time()) + 500 * 86_400
+FORWARD = "--forward-lists"
 
 
 class Kv:
@@ -81,18 +82,18 @@ def test_types_and_expiry_times_are_kept(kv, redis):
     run(redis, f"SET s x; HSET h n 2 zip 007 id {2**53 + 1}; SADD t b a; RPUSH l x x; ZADD z -3 tea")
     redis.run([("SET", b"\xff\0", b"\xfe"), ("SET", "empty", ""), *(("EXPIREAT", key, LATER) for key in "shtlz")])
     redis("PEXPIREAT", "empty", 2**62)
-    assert len(kv("load", redis.url, "--dry-run").splitlines()) == 8
+    assert len(kv("load", redis.url, FORWARD, "--dry-run").splitlines()) == 8
     assert kv.content() == {}
-    assert kv.json("load", redis.url)["types"] == {"string": 3, "hash": 1, "set": 1, "list": 1, "zset": 1}
+    assert kv.json("load", redis.url, FORWARD)["types"] == {"string": 3, "hash": 1, "set": 1, "list": 1, "zset": 1}
     expiring = {"s": "x", "h": {"n": 2, "zip": "007", "id": str(2**53 + 1)}, "t": ["a", "b"], "z/tea": -3}
     expiring |= {f"l/{index:020}": "x" for index in range(2)}
     assert kv.content() == {"/wA=": "/g==", "empty": ""} | {key: (it, LATER * 1000) for key, it in expiring.items()}
-    kv("verify", redis.url)
+    kv("verify", redis.url, FORWARD)
     kv("map", "increment", "h", "n")
     assert "tea" in kv("ranking", "top", "z")
     run(redis, "PERSIST s; EXPIRE t 9000")
-    assert kv.json("verify", redis.url, code=5)["different"] == 3
-    kv("load", redis.url, "--hash-strings")
+    assert kv.json("verify", redis.url, FORWARD, code=5)["different"] == 3
+    kv("load", redis.url, FORWARD, "--hash-strings")
     assert kv.content()["h"][0]["n"] == "2"
 
 
@@ -104,19 +105,19 @@ def test_repeated_loads_converge_on_the_source(kv, redis):
     seen = {}
     for commands in (one, one, other, one, one, other):
         run(redis, f"FLUSHALL; {commands}")
-        assert kv.json("load", redis.url)["extra"] == (commands == other)
+        assert kv.json("load", redis.url, FORWARD)["extra"] == (commands == other)
         if commands == other:
-            assert kv.json("verify", redis.url, code=5)["extra"] == 1
-            assert kv.json("load", redis.url, "--prune", "--prefix", "g*")["removed"] == 0
-            assert kv.json("load", redis.url, "--prune")["removed"] == 1
-        kv("verify", redis.url)
+            assert kv.json("verify", redis.url, FORWARD, code=5)["extra"] == 1
+            assert kv.json("load", redis.url, FORWARD, "--prune", "--prefix", "g*")["removed"] == 0
+            assert kv.json("load", redis.url, FORWARD, "--prune")["removed"] == 1
+        kv("verify", redis.url, FORWARD)
         content = kv.content()
         assert seen.setdefault(commands, content) == content
     expiring = {"t": (["b"], LATER * 1000), "z/b": (7, LATER * 1000)}
     assert content == {"h": {"n": 5}, f"l/{0:020}": "b", f"p/{0:020}": "x", "q": ["x"], "r/x": 1, "u": "x", **expiring}
     kv("load", f"{redis.url}/1", "--prune", code=2)
     del kv.options[:2]
-    kv("load", redis.url, "--prune", code=2)
+    kv("load", redis.url, FORWARD, "--prune", code=2)
     assert "--bucket" in kv.said
 
 
@@ -124,7 +125,7 @@ def test_large_collections_are_read_in_pages(kv, redis):
     names = [f"m{number:03}" for number in range(768)]
     for number, name in enumerate(names):
         run(redis, f"HSET h {name} x; SADD t {name}; RPUSH l {name}; ZADD z {number} {name}")
-    kv("load", redis.url)
+    kv("load", redis.url, FORWARD)
     items = {f"l/{at:020}": name for at, name in enumerate(names)} | {f"z/{name}": at for at, name in enumerate(names)}
     assert kv.content() == {"h": dict.fromkeys(names, "x"), "t": names, **items}
 
@@ -133,13 +134,13 @@ def test_what_has_no_equivalent_is_named(kv, redis):
     run(redis, "XADD events * a 1; ZADD scores 1.5 half inf most 2 whole")
     redis.run([("HSET", "big", "a", "x" * 2**20), ("SADD", "raw", b"\xff"), ("SET", "huge", "x" * 2**21)])
     categories = ["stream", "fractional score", "score out of range", "oversized hash", "binary data in a set"]
-    assert kv.json("load", redis.url, code=5)["unsupported"] == dict.fromkeys(categories, 1)
+    assert kv.json("load", redis.url, FORWARD, code=5)["unsupported"] == dict.fromkeys(categories, 1)
     assert all(name in kv.said for name in ("events:", "`half`", "`most`", "big:", "raw:", "huge:"))
     assert kv.content() == {"scores/whole": 2}
-    kv("verify", redis.url, code=5)
+    kv("verify", redis.url, FORWARD, code=5)
     for group in ("events", "big"):
         kv("put", "by-hand", "1", "--group", group)
-    kv("load", redis.url, code=5)
+    kv("load", redis.url, FORWARD, code=5)
     assert kv.content() == {"scores/whole": 2, "events/by-hand": "1", "big/by-hand": "1"}
     redis("SAVE")
     kv("load", redis.folder / "dump.rdb", code=5)
@@ -199,13 +200,13 @@ def test_a_million_keys_verify_after_a_kill(kv, redis, tmp_path):
     keys = int(200_000 * float(os.environ.get("QUORATE_PROOF", "1"))) * 5
     shapes = ["SET k{0} v{0} EX 90000", "HSET k{0} n {0} s x", "SADD k{0} a {0}", "RPUSH k{0} a {0}", "ZADD k{0} {0} a"]
     redis.run(shapes[number % 5].format(number).split() for number in range(keys))
-    with subprocess.Popen(kv.command("load", redis.url, "--in-flight", 8)) as load:
+    with subprocess.Popen(kv.command("load", redis.url, FORWARD, "--in-flight", 8)) as load:
         try:
             wait_until(lambda: any(json.loads(it.read_text())["keys"] > 2000 for it in tmp_path.glob("*.load-state")))
         finally:
             load.kill()
-    assert 0 < sum(kv.json("load", redis.url, "--resume")["types"].values()) < keys
-    assert kv.json("verify", redis.url)["equal"] >= keys // 5 * 6
+    assert 0 < sum(kv.json("load", redis.url, FORWARD, "--resume")["types"].values()) < keys
+    assert kv.json("verify", redis.url, FORWARD)["equal"] >= keys // 5 * 6
     assert kv("dump").count("\n") == keys // 5 * 6
 
 
@@ -342,16 +343,16 @@ def test_prune_does_not_delete_most_of_a_bucket_unasked(kv, redis):
     assert kv.json("load", redis.url, "--prune")["removed"] == 5
     # The items of one list do not outweigh all other keys.
     redis("RPUSH", "log", *range(20))
-    kv("load", redis.url)
+    kv("load", redis.url, FORWARD)
     redis("DEL", "k0", "k6", "k7", "k8")
-    kv("load", redis.url, "--prune", code=8)
+    kv("load", redis.url, FORWARD, "--prune", code=8)
 
     protect("off")
     run(redis, "FLUSHDB; SET other v")
     keyboard, terminal = pty.openpty()
     for answer, code, keys in ((b"n\n", 2, 25), (b"y\n", 0, 1)):
         os.write(keyboard, answer)
-        assert subprocess.call(kv.command("load", redis.url, "--prune"), stdin=terminal, stderr=terminal) == code
+        assert subprocess.call(kv.command("load", redis.url, FORWARD, "--prune"), stdin=terminal, stderr=terminal) == code
         assert len(kv.content()) == keys
     os.close(keyboard)
     os.close(terminal)
@@ -399,17 +400,20 @@ def test_a_source_that_is_flushed_meanwhile_causes_a_warning(kv, redis):
 def test_reversed_lists_have_their_oldest_item_first(kv, redis):
     for length in (1, 256, 600):
         redis("LPUSH", f"l{length}", *range(length))
+    assert kv.json("load", redis.url, code=5)["unsupported"] == {"list of unknown direction": 3}
+    assert "--reverse-lists" in kv.said
+    assert kv.content() == {}
     kv("load", redis.url, "--reverse-lists")
     assert kv.content() == {f"l{length}/{at:020}": str(at) for length in (1, 256, 600) for at in range(length)}
     kv("verify", redis.url, "--reverse-lists")
-    kv("verify", redis.url, code=5)
+    kv("verify", redis.url, FORWARD, code=5)
     assert "session" not in kv.said
 
 
 def test_sessions_and_oversized_values_are_named(kv, redis):
     run(redis, "SET sess:a 1; SET :1:django.contrib.sessions.cacheb 1; SET sessions 1")
     redis.run([("SETRANGE", "huge", 2**24, "x"), ("RPUSH", "l", "a", b"x" * (2**24 + 1), "c")])
-    assert kv.json("load", redis.url, code=5)["unsupported"] == {"oversized string": 1, "oversized list": 1}
+    assert kv.json("load", redis.url, FORWARD, code=5)["unsupported"] == {"oversized string": 1, "oversized list": 1}
     assert "2 keys look like a web framework's sessions" in kv.said
     assert kv.content()[f"l/{2:020}"] == "c"
 

@@ -40,14 +40,18 @@ pub(super) struct RedisOptions {
     prefix: Option<String>,
 
     /// Copy strings and hashes as `quorate redis` serves them, into a strong bucket. Other types are refused.
-    #[arg(long, conflicts_with_all = ["hash_strings", "reverse_lists"], help_heading = "Redis")]
+    #[arg(long, conflicts_with_all = ["hash_strings", "forward_lists", "reverse_lists"], help_heading = "Redis")]
     for_proxy: bool,
 
     /// Keep integers in hashes as strings. By default they become numbers, which a map can increment.
     #[arg(long, help_heading = "Redis")]
     hash_strings: bool,
 
-    /// Number the elements of lists from the tail. Use it for lists built with LPUSH, so that `trim` drops the oldest.
+    /// Copy lists that were built with RPUSH, whose oldest element is the head. Lists need this or --reverse-lists.
+    #[arg(long, conflicts_with = "reverse_lists", help_heading = "Redis")]
+    forward_lists: bool,
+
+    /// Copy lists that were built with LPUSH, whose oldest element is the tail. They are numbered from there.
     #[arg(long, help_heading = "Redis")]
     reverse_lists: bool,
 
@@ -122,6 +126,7 @@ impl Live {
             conversion: Conversion {
                 prefix,
                 hash_strings: options.hash_strings,
+                copies_lists: options.forward_lists || options.reverse_lists,
                 reverses_lists: options.reverse_lists,
                 is_for_proxy: options.for_proxy,
             },

@@ -138,7 +138,7 @@ impl Files {
         match self.files.iter().filter_map(|path| path.to_str()).find(|text| is_url(text)) {
             None if self.redis == RedisOptions::default() => self.check().map(|()| None),
             None => Err(CommandError::usage(
-                "--prefix, --for-proxy, --hash-strings, --reverse-lists and --redis-* need a redis:// URL as the input",
+                "--prefix, --for-proxy, --hash-strings, --*-lists and --redis-* need a redis:// URL as the input",
             )),
             Some(url)
                 if self.files.len() == 1

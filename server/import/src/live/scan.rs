@@ -35,6 +35,8 @@ pub struct Conversion {
     pub prefix: String,
     /// Whether integers in hashes stay strings.
     pub hash_strings: bool,
+    /// Whether the user has said which end of the lists is the oldest. Otherwise a `trim` might drop the newest items.
+    pub copies_lists: bool,
     /// Whether the elements of lists are numbered from the tail.
     pub reverses_lists: bool,
     /// Whether to store strings and hashes as `quorate redis` does, and refuse the other types.
@@ -143,6 +145,10 @@ impl Scan<'_> {
         let is_for_proxy = self.conversion.is_for_proxy;
         if is_for_proxy && !matches!(key.kind.as_str(), "string" | "hash") {
             return self.send(key, Err(Unsupported::new(&key.kind, "the proxy serves only strings and hashes")));
+        }
+        if key.kind == "list" && !self.conversion.copies_lists {
+            let remedy = "pass --forward-lists if it was built with RPUSH, or --reverse-lists for LPUSH";
+            return self.send(key, Err(Unsupported::new("list of unknown direction", remedy)));
         }
         let whole_bytes_max = if is_for_proxy { VALUE_BYTES_MAX } else { convert::STATE_BYTES_MAX };
         let (mut whole, mut bytes, mut start, expires) = (Vec::new(), 0, 0, page.expires_unix_ms);
