@@ -4,6 +4,7 @@
 //! partitions and starts the workers. Shutdown rejects new requests, drains those in flight with a timeout, and closes
 //! the connections and the store.
 
+mod bucket_settings;
 mod error;
 mod joining;
 mod opening;
