@@ -108,7 +108,9 @@ fn storage_options_are_set_shown_and_dropped() {
     };
     assert!(run("bucket create pages --conflict-rule strong --when-full evict").err.contains("needs a quota"));
     run("bucket create pages --conflict-rule strong --when-full evict --max-bytes 2MB").expect(0);
-    assert!(run("bucket limit pages --operations 1000").expect(0).err.contains("bucket set pages --max-bytes"));
+    assert!(
+        run("bucket limit pages --operations 1000 --stored 0").expect(0).err.contains("bucket set pages --max-bytes")
+    );
     assert_eq!(options(), r#"2000000 "evict" "none""#);
     run("bucket limit pages --stored 3MB").expect(0);
     assert!(run("bucket set pages --max-bytes 4MB --compression zstd").expect(0).err.contains("operator's quota"));
