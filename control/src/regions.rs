@@ -53,6 +53,7 @@ pub use self::{
 use dynamo::{
     layout::{NodeIndex, View},
     operation::{ErrorCode, Failure},
+    tick::Tick,
 };
 use reports::autopilot::refused as invalid;
 
@@ -110,6 +111,8 @@ struct Link {
     /// The token of the region's gateway.
     token: Cell<u64>,
     round_trip_ms: Cell<u64>,
+    /// The region's cluster time in its last reply to forwarded operations, and when that arrived.
+    clock: Cell<Option<(u64, Tick)>>,
     /// Why the region does not respond.
     error: RefCell<Option<String>>,
     /// Why its users or bucket properties can't be applied.
@@ -184,6 +187,7 @@ impl<H: Host> Replicator<H> {
             sync: RefCell::new(SyncState::new(self.host.now())),
             token: Cell::new(0),
             round_trip_ms: Cell::new(0),
+            clock: Cell::new(None),
             error: RefCell::new(Some("connecting".into())),
             shared_error: RefCell::default(),
             sent_records: Cell::new(0),

@@ -49,6 +49,8 @@ pub enum Feature {
     Bounds,
     /// Custodians: older nodes keep hints for any key.
     Custodians,
+    /// Absolute deadlines for the operations that regions forward: older nodes refuse the message.
+    Deadlines,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -113,6 +115,7 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
+            Self::Deadlines => ClusterVersion::CONDITIONS,
             Self::Bounds | Self::Custodians => ClusterVersion::FENCES,
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
             Self::Stamps
@@ -199,6 +202,7 @@ impl fmt::Display for Feature {
             Self::Bounds => "bounded increments",
             Self::StorageOptions => "change feeds and the other storage options of buckets",
             Self::Custodians => "custodians",
+            Self::Deadlines => "absolute deadlines",
             Self::Fences => "write fences",
         })
     }

@@ -14,6 +14,7 @@ use dynamo::{
     replica::ReplicaReply,
     tick::Tick,
     token,
+    upgrade::Feature,
     version::Dot,
 };
 use futures_util::FutureExt;
@@ -209,8 +210,25 @@ impl<H: Host> Replicator<H> {
             }
             self.host.sleep(RETRY_MS).await;
         }
-        let request = Request::Execute { operations: operations.to_vec(), budget_ms };
-        let reply = self.before(deadline, self.ask_region(primary, request)).await?;
+        let (operations, link) = (operations.to_vec(), self.link(primary).ok());
+        let request = if self.host.versions().cluster >= Feature::Deadlines.since() {
+            // In the primary's time, because the clocks of two regions need not agree.
+            let clock = link.as_ref().and_then(|link| link.clock.get());
+            let (wall_ms, at) = clock.unwrap_or_else(|| (self.host.wall_ms(), self.host.now()));
+            Request::ExecuteBy { operations, budget_ms, deadline_ms: wall_ms.saturating_add(deadline.since(at)) }
+        } else {
+            Request::Execute { operations, budget_ms }
+        };
+        let reply = match self.before(deadline, self.ask_region(primary, request)).await? {
+            Reply::ExecutedBy { replies, wall_ms } => {
+                link.inspect(|link| link.clock.set(Some((wall_ms, self.host.now()))));
+                if replies.is_empty() {
+                    return Err(unavailable("the request arrived too late; nothing was done"));
+                }
+                Reply::Executed(replies)
+            }
+            reply => reply,
+        };
         let is_unavailable = |reply: &operation::Reply| matches!(&reply.outcome, Outcome::Failed(failure) if failure.code == ErrorCode::Unavailable && failure.need > 0);
         if matches!(&reply, Reply::Executed(replies) if replies.iter().all(is_unavailable)) {
             self.host.change_gateway(primary);
@@ -218,8 +236,26 @@ impl<H: Host> Replicator<H> {
         Ok(reply)
     }
 
+    /// Executes forwarded operations, unless a delay has used up much of their time. A write could otherwise overwrite
+    /// what its client wrote after giving up. A sender that is still waiting learns the time here, and repeats them.
+    pub(super) async fn execute_by(
+        &self,
+        operations: Vec<Operation>,
+        budget_ms: u64,
+        deadline_ms: u64,
+    ) -> Result<Reply, Failure> {
+        let left_ms = deadline_ms.saturating_sub(self.host.wall_ms());
+        let is_late = left_ms <= budget_ms / 2;
+        let replies = if is_late { Vec::new() } else { self.execute(operations, budget_ms.min(left_ms)).await? };
+        Ok(Reply::ExecutedBy { replies, wall_ms: self.host.wall_ms() })
+    }
+
     /// Executes the operations that another region has forwarded.
-    pub(super) async fn execute(&self, operations: Vec<Operation>, budget_ms: u64) -> Result<Reply, Failure> {
+    pub(super) async fn execute(
+        &self,
+        operations: Vec<Operation>,
+        budget_ms: u64,
+    ) -> Result<Vec<operation::Reply>, Failure> {
         if !self.membership()?.role().decides {
             return Err(handover());
         }
@@ -243,7 +279,7 @@ impl<H: Host> Replicator<H> {
             let message = "the batch's values do not fit in one response; request this one in a smaller batch";
             refusal(Failure { retryable: true, ..Failure::new(ErrorCode::TooLarge, message) })
         };
-        Ok(Reply::Executed(operations.iter().map(reply).collect()))
+        Ok(operations.iter().map(reply).collect())
     }
 
     /// Completes writes at `each_quorum` that are durable in this region. From this call on they count as in flight.

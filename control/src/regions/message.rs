@@ -57,8 +57,10 @@ pub enum Request {
     Tagged { tag: ImportTag, sender: Sender, queries: Vec<(View, Query)> },
     /// To a gateway: imports that must not be repeated with another token. [`Reply::Answers`].
     Pinned { token: u64, queries: Vec<Query> },
-    /// Operations on strong keys: [`Reply::Executed`].
+    /// Operations on strong keys, before cluster version 5: [`Reply::Executed`].
     Execute { operations: Vec<Operation>, budget_ms: u64 },
+    /// Operations on strong keys that also end at `deadline_ms`, in the callee's cluster time: [`Reply::ExecutedBy`].
+    ExecuteBy { operations: Vec<Operation>, budget_ms: u64, deadline_ms: u64 },
     /// This node's state: [`Reply::Report`].
     Report,
     /// The state of the callee's whole ring: [`Reply::Report`].
@@ -105,6 +107,11 @@ pub enum Reply {
         floor_clock: u64,
     },
     Executed(Vec<operation::Reply>),
+    /// No replies if the request came too late. `wall_ms` is the callee's cluster time.
+    ExecutedBy {
+        replies: Vec<operation::Reply>,
+        wall_ms: u64,
+    },
     Report(Report),
     /// Tables and buckets are sent only if the caller's differ.
     Shared {
@@ -174,12 +181,12 @@ variants!(Request {
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
     12 Vote { version, ballot, value }, 13 Vouch(node), 14 Witness(series, generation),
     15 Generation(series, generation, epoch), 16 Hurry { full }, 17 Tagged { tag, sender, queries },
-    18 Pinned { token, queries },
+    18 Pinned { token, queries }, 19 ExecuteBy { operations, budget_ms, deadline_ms },
 });
 variants!(Reply {
     0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),
     6 Shared { ring, tables, buckets }, 7 Changed(is_changed), 8 Barrier(notes), 9 Voted { promised, accepted },
-    10 Generation(generation), 11 Fenced(fence), 12 NeedsMajority,
+    10 Generation(generation), 11 Fenced(fence), 12 NeedsMajority, 13 ExecutedBy { replies, wall_ms },
 });
 variants!(Query {
     0 Sum(range), 1 Keys(range), 2 Fetch(key), 3 Import(key, record), 4 Confirm(key, digest),
@@ -213,7 +220,7 @@ impl Request {
             | Self::Shared { .. }
             | Self::Survey
             | Self::Witness(..) => 5_000,
-            Self::Execute { budget_ms, .. } => budget_ms.saturating_add(5_000),
+            Self::Execute { budget_ms, .. } | Self::ExecuteBy { budget_ms, .. } => budget_ms.saturating_add(5_000),
             Self::Records { .. } | Self::Pinned { .. } | Self::MakeStrong { .. } => 15_000,
             Self::SetBucket { .. } | Self::Command(_) | Self::TakeOver(_) => 30_000,
         }

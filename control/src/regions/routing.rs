@@ -160,7 +160,12 @@ impl<H: Host> Replicator<H> {
                 Box::pin(self.answer_queries(ImportTag::default(), sender, queries))
             }
             Request::Tagged { tag, sender, queries } => Box::pin(self.answer_queries(tag, sender, queries)),
-            Request::Execute { operations, budget_ms } => Box::pin(self.execute(operations, budget_ms)),
+            Request::Execute { operations, budget_ms } => {
+                Box::pin(async move { self.execute(operations, budget_ms).await.map(Reply::Executed) })
+            }
+            Request::ExecuteBy { operations, budget_ms, deadline_ms } => {
+                Box::pin(self.execute_by(operations, budget_ms, deadline_ms))
+            }
             Request::Report => Box::pin(async { Ok(Reply::Report(self.drained_report().await)) }),
             Request::Survey => Box::pin(async { Ok(Reply::Report(self.survey_ring().await)) }),
             Request::Shared { tables, buckets } => Box::pin(async move { Ok(self.shared(tables, buckets)) }),
