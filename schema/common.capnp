@@ -85,6 +85,10 @@ struct Consistency @0xf2708e5da4c1b693 {
   # owners in every region (the level `each_quorum`).
   n @3 :UInt8;
   # Use only the first n owners of the preference list. At most the layout's N.
+  forUpdate @4 :Bool;
+  # The operation is a step of a read-modify-write. A put or delete with a context fails with `conflict` if its
+  # coordinator holds a version that the context does not cover. In a bucket with siblings, a get succeeds even if it
+  # reaches no owner. Nodes before cluster version 5 may ignore it.
 }
 
 enum ErrorCode @0xc35a9f81e04d72b6 {
@@ -103,7 +107,7 @@ enum ErrorCode @0xc35a9f81e04d72b6 {
   storageFull @12;     # The disk or the node's share of it is full: writes are refused, reads go on, no acknowledged write is lost.
   shuttingDown @13;    # The node is being stopped; use another one.
   wrongCluster @14;    # The other node belongs to another cluster, or is not the node that the layout has at its address.
-  conflict @15;        # In a strong bucket: the key does not have the value that the write was to replace. Nothing was written.
+  conflict @15;        # The key does not have the value that a conditional write was to replace. Nothing was written.
 }
 
 struct Error @0x9b16e4f8d3a05c72 {

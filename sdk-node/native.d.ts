@@ -45,8 +45,8 @@ export declare class Native {
   update(request: Uint8Array): NativeUpdate
   /** Reads the values to merge. */
   updateRead(slot: number, generation: number, withdrawable: boolean, update: NativeUpdate): void
-  /** Writes the merged value. */
-  updateWrite(slot: number, generation: number, withdrawable: boolean, update: NativeUpdate, merged: Uint8Array): void
+  /** Writes the merged value. Without one, it deletes the key or leaves it unchanged. */
+  updateWrite(slot: number, generation: number, withdrawable: boolean, update: NativeUpdate, value: Uint8Array | undefined | null, deletes: boolean): void
   /** Begins a scan. */
   scan(request: Uint8Array): NativeScan
   /** Begins a watch or a feed. */

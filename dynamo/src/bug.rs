@@ -618,6 +618,12 @@ bugs! {
     CheckpointIgnoresFormerOwners,
     /// A counter, set or map forgets an attempt while a reachable node has yet to hand over another one.
     CheckpointIgnoresHandoff,
+    /// A get that has reached only fallbacks reports that the key is absent.
+    FallbacksReportAbsence,
+    /// A delete or a removal that has reached only fallbacks is acknowledged.
+    DeleteWithoutOwner,
+    /// The write of an update is stored although its coordinator holds a version that the update has not read.
+    UpdateIgnoresUnseenVersion,
 }
 
 /// Whether this failpoint is switched on.

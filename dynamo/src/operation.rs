@@ -203,7 +203,7 @@ pub enum ErrorCode {
     ShuttingDown,
     /// The peer belongs to another cluster.
     WrongCluster,
-    /// In a strong bucket: the value is not the one that the write was to replace.
+    /// The value is not the one that a conditional write was to replace.
     Conflict,
 }
 

@@ -140,12 +140,12 @@ impl From<Operation> for operation::Operation {
 
 impl From<Consistency> for operation::Consistency {
     fn from(Consistency { level, r, w, n }: Consistency) -> Self {
-        Self { level, r: r.into(), w: w.into(), n }
+        Self { level, r: r.into(), w: w.into(), n, is_for_update: false }
     }
 }
 
 impl From<operation::Consistency> for Consistency {
-    fn from(operation::Consistency { level, r, w, n }: operation::Consistency) -> Self {
+    fn from(operation::Consistency { level, r, w, n, .. }: operation::Consistency) -> Self {
         Self { level, r: r.into(), w: w.into(), n }
     }
 }

@@ -27,6 +27,7 @@ mod actors;
 mod adoption;
 mod apply;
 mod batch;
+mod condition;
 mod merge;
 mod mint;
 mod partition;
@@ -248,6 +249,15 @@ pub struct WriteFencing {
     pub tag: Option<OpTag>,
     /// The arguments of a [`crate::token::undelete`].
     pub undeletes: Option<(crate::token::Undelete, u64)>,
+    /// Set if the write conflicts with any version that its context does not cover.
+    pub condition: Option<Condition>,
+}
+
+/// The terms of the write of a read-modify-write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// For a retry: a clock from before its first attempt, or 0 if this replica's record can't show what became of it.
+    pub retried_since: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

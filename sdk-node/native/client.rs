@@ -321,7 +321,7 @@ impl Native {
         self.ask_again(ask, token(slot, generation), withdrawable)
     }
 
-    /// Writes the merged value.
+    /// Writes the merged value. Without one, it deletes the key or leaves it unchanged.
     #[napi(catch_unwind)]
     pub fn update_write(
         &mut self,
@@ -329,9 +329,15 @@ impl Native {
         generation: u32,
         withdrawable: bool,
         update: &NativeUpdate,
-        merged: &[u8],
+        value: Option<&[u8]>,
+        deletes: bool,
     ) -> napi::Result<()> {
-        let ask = Ask::UpdateWrite(Arc::clone(&update.0), Bytes::copy_from_slice(merged));
+        let merged = match value {
+            Some(value) => quorate::Merged::Value(Bytes::copy_from_slice(value)),
+            None if deletes => quorate::Merged::Delete,
+            None => quorate::Merged::Unchanged,
+        };
+        let ask = Ask::UpdateWrite(Arc::clone(&update.0), merged);
         self.ask_again(ask, token(slot, generation), withdrawable)
     }
 

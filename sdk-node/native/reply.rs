@@ -68,7 +68,11 @@ impl Writer {
                 self.bytes.put_u8(exists.into());
                 Kind::Exists
             }
-            Answer::Stored(stored) | Answer::Updated(Some(stored)) => self.stored(&stored),
+            Answer::Stored(stored) => self.stored(&stored),
+            Answer::Updated(Some(updated)) => {
+                self.part(|writer| writer.stored(&updated.stored));
+                self.answer(Answer::Values(updated.values))
+            }
             Answer::Reads(items) => self.many(items, false, |writer, lookup| writer.lookup(&lookup)),
             Answer::Writes(items) => self.many(items, true, |writer, stored| writer.stored(&stored)),
             Answer::Values(values) => {

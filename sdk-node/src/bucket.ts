@@ -10,7 +10,7 @@ import type { Bridge, Read } from './bridge.js';
 import { Context } from './context.js';
 import { Counter, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
 import type { QuorateError } from './errors.js';
-import { Format, toBuffer } from './format.js';
+import { Format } from './format.js';
 import { Absent, Found, readStored } from './found.js';
 import type { Scanned, Stored } from './found.js';
 import { Kind, Opcode } from './generated/codes.js';
@@ -57,6 +57,7 @@ import type { Defaults, Delete, Put } from './request.js';
 import { Session } from './session.js';
 import * as names from './unknown-options.js';
 import { inTime } from './update.js';
+import { DELETE, readUpdated, UNCHANGED, type UpdateAction, type Updated } from './updated.js';
 import { readExplanation } from './view.js';
 import type { Explanation } from './view.js';
 import { changeOf, Watch } from './watch.js';
@@ -67,7 +68,7 @@ type PutEntries<T> = Iterable<readonly [Key, Input<T>]> | Iterable<PutEntry<T>>;
  * Computes the value to write from the values read. The array is empty if the key is absent, and has several values
  * after concurrent writes.
  */
-export type Merge<T = Buffer> = (values: readonly T[]) => Input<T> | Promise<Input<T>>;
+export type Merge<T = Buffer> = (values: readonly T[]) => Input<T> | UpdateAction | Promise<Input<T> | UpdateAction>;
 
 /** A trace that calls belong to, as requests have it. */
 function traceOf(traceparent: string | undefined): Buffer | undefined {
@@ -256,13 +257,15 @@ export abstract class Keyspace<T = Buffer> {
   /**
    * Performs a read-modify-write: reads the key, passes its values to `merge`, and replaces them with the result.
    *
-   * If another client writes in between, its value becomes a sibling, and the update reads and merges again, up to a
-   * few times. `merge` may therefore run more than once and must be deterministic. A client serializes its own updates
-   * to the same key.
+   * `merge` returns the new value, `DELETE` or `UNCHANGED`. If another client writes in between, nothing is stored, and
+   * `merge` is called again with the new values. A client serializes its own updates to the same key.
+   *
+   * Outside strong buckets, each update applies exactly once while one node coordinates the key. During a failover or a
+   * partition, concurrent results become siblings, of which an `lww` bucket shows the latest.
    *
    * The new value expires after `ttlMs` if given, and otherwise inherits the expiry time of the values it replaces.
    */
-  async update(key: Key, merge: Merge<T>, options?: UpdateOptions): Promise<Stored> {
+  async update(key: Key, merge: Merge<T>, options?: UpdateOptions): Promise<Updated<T>> {
     if (typeof merge !== 'function') {
       throw wrongType('merge', 'a function', merge);
     }
@@ -273,17 +276,19 @@ export abstract class Keyspace<T = Buffer> {
     const ttlMs = milliseconds('ttlMs', options?.ttlMs) || settings.ttlMs;
     request.begin(Opcode.Update, settings, [text, ttlMs]);
     const update = native.update(request.single());
+    const decode = (bytes: Buffer): T => format.decode(text, bytes);
     try {
       for (;;) {
         const values = await bridge.call(readValues, signal, (...call) => native.updateRead(...call, update));
-        const result = await inTime(merge(values.map((bytes) => format.decode(text, bytes))), update, signal);
-        const merged = toBuffer('the merged value', format.encode('the merged value', result));
+        const result = await inTime(merge(values.map(decode)), update, signal);
+        const isValue = result !== DELETE && result !== UNCHANGED;
+        const merged = isValue ? format.encodeOver(result, values) : null;
         const write = (slot: number, generation: number, withdrawable: boolean): void => {
-          native.updateWrite(slot, generation, withdrawable, update, merged);
+          native.updateWrite(slot, generation, withdrawable, update, merged, result === DELETE);
         };
-        const stored = await bridge.call(readUpdated, signal, write);
-        if (stored !== undefined) {
-          return stored;
+        const updated = await bridge.call(readUpdated(decode), signal, write);
+        if (updated !== undefined) {
+          return updated;
         }
       }
     } finally {
@@ -581,10 +586,6 @@ function bound(name: string, value: number | bigint | undefined): bigint | undef
 
 function readExists(reply: Reply): boolean {
   return reply.u8() !== 0;
-}
-
-function readUpdated(reply: Reply, kind: Kind, bridge: Bridge): Stored | undefined {
-  return kind === Kind.Again ? undefined : readStored(reply, kind, bridge);
 }
 
 /** Reads the results of a batch. If any is an error, throws the batch's error unless the caller has asked for them. */

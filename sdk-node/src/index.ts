@@ -26,6 +26,8 @@ export * from './errors.js';
 export { Feed } from './feed.js';
 export type { AnyFeedEvent, FeedEvent, FeedOptions, FeedOtherEvent, FeedPutEvent } from './feed.js';
 export { Absent, Found, Sibling, Stored } from './found.js';
+export { DELETE, UNCHANGED, Updated } from './updated.js';
+export type { UpdateAction } from './updated.js';
 export type { Receipt, Scanned } from './found.js';
 export type { Json, JsonOptions } from './json.js';
 export { Lock } from './lock.js';

@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 
-import { Absent, Context, Found, Lock, QuorateError, Stored } from 'quorate';
+import { Absent, Context, Found, Lock, QuorateError, Stored, Updated } from 'quorate';
 import type { Change, Content, Explanation, Pings, Receipt, Ring, Scanned, Stats } from 'quorate';
 
 export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
@@ -120,7 +120,8 @@ export function shown(result: unknown): Fields {
   if (result instanceof Stored) {
     const { siblings, context, clock, receipt } = result;
     const alone = { stands_alone: context !== null, context: context?.toString() ?? null };
-    return { is: 'stored', siblings, ...alone, clock: clock.toString(), receipt: rested(receipt) };
+    const values = result instanceof Updated ? { values: result.values.map((value) => show(value)) } : {};
+    return { is: 'stored', siblings, ...alone, ...values, clock: clock.toString(), receipt: rested(receipt) };
   }
   if (result instanceof Context) {
     return { is: 'context', bytes: show(result.toBytes()), text: result.toString(), seen_nothing: result.isEmpty };

@@ -7,7 +7,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Client, codecs, Context, Lock, QuorateError, Session } from 'quorate';
+import { Client, codecs, Context, DELETE, Lock, QuorateError, Session, UNCHANGED } from 'quorate';
 import type { Bucket, ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Ranking, Scanned, ScanPosition, Watch } from 'quorate';
 
 import * as pattern from './pattern.js';
@@ -31,7 +31,7 @@ const CALLS: Record<string, string[]> = {
   touch: ['key', 'ttl_ms'],
   expire: ['key', 'ttl_ms'],
   delete: ['key', 'context'],
-  update: ['key', 'add', 'ttl_ms'],
+  update: ['key', 'add', 'action', 'ttl_ms'],
   increment: ['key', 'by', 'minimum', 'maximum', 'ttl_ms'],
   compare_and_set: ['key', 'expected', 'value'],
   lock: ['key', 'ttl_ms', 'wait_ms', 'holder', 'auto_renew'],
@@ -279,7 +279,7 @@ export class Scenario {
       empty_bucket: async () => valued(await client.emptyBucket(whole.name, options)),
       drop_bucket: () => client.dropBucket(whole.name, options).then(done),
       delete: () => bucket.delete(pattern.data(step.key), options),
-      update: () => bucket.update(pattern.data(step.key), (values) => pattern.union(values, String(step.add)), options),
+      update: () => bucket.update(pattern.data(step.key), (values) => (step.action ? (step.action === 'delete' ? DELETE : UNCHANGED) : pattern.union(values, String(step.add))), options),
       increment: () => {
         const { by, minimum, maximum } = step as Record<string, number | undefined>;
         return bucket.increment(pattern.data(step.key), by, { ...options, minimum, maximum });

@@ -16,6 +16,7 @@ use crate::{
     error,
     found::{Absent, Found, Stored},
     scanned::Scanned,
+    updated::Updated,
     values::{self, Names},
 };
 
@@ -56,7 +57,12 @@ impl<'py> Conversion<'_, 'py> {
             }
             (Answer::Read(lookup), Shape::Found(key) | Shape::Lookup(key)) => self.found((lookup, key)),
             (Answer::Exists(exists), _) => Ok(PyBool::new(py, exists).to_owned().into_any()),
-            (Answer::Stored(stored) | Answer::Updated(Some(stored)), _) => self.stored(stored),
+            (Answer::Stored(stored), _) => self.stored(stored),
+            (Answer::Updated(Some(updated)), Shape::Decoded(key)) => {
+                let stored = pyo3::PyClassInitializer::from(Stored::new(&updated.stored, self.names));
+                let updated = Updated::new(py, &updated.values, self.bucket.format(), self.bucket.origin(key));
+                Ok(Bound::new(py, stored.add_subclass(updated))?.into_any())
+            }
             (Answer::Reads(results), Shape::Reads(keys, return_errors)) => {
                 let failure = Error::of_batch(&results, false).filter(|_| !return_errors);
                 let results = results.into_iter().zip(keys).map(|(result, key)| result.map(|lookup| (lookup, key)));
@@ -83,9 +89,15 @@ impl<'py> Conversion<'_, 'py> {
             (Answer::Explanation(explanation), _) => values::explanation(py, &explanation, &self.names.layout),
             (Answer::Stats(stats), _) => values::stats(py, &stats),
             (Answer::Pings(pings), _) => self.pings(pings),
-            (Answer::Read(_) | Answer::Reads(_) | Answer::Writes(_) | Answer::Connected(_) | Answer::Event(_), _) => {
-                Err(error::unforeseen(py, "the native client returned an answer of the wrong kind"))
-            }
+            (
+                Answer::Read(_)
+                | Answer::Reads(_)
+                | Answer::Writes(_)
+                | Answer::Updated(_)
+                | Answer::Connected(_)
+                | Answer::Event(_),
+                _,
+            ) => Err(error::unforeseen(py, "the native client returned an answer of the wrong kind")),
         }
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct Absent {
 }
 
 /// The result of a put or a delete.
-#[pyclass(frozen, eq, module = "quorate")]
+#[pyclass(frozen, eq, subclass, module = "quorate")]
 #[derive(PartialEq)]
 pub(crate) struct Stored {
     context: Option<quorate::Context>,

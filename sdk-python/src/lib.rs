@@ -25,6 +25,7 @@ mod log;
 mod scanned;
 mod session;
 mod thread_exit;
+mod updated;
 mod values;
 
 use pyo3::pymodule;
@@ -50,6 +51,7 @@ mod _native {
         lock::LockHandle,
         scanned::{ScanPages, Scanned, Update},
         session::Session,
+        updated::Updated,
     };
 
     #[pymodule_init]

@@ -195,6 +195,7 @@ def shown(result: Any) -> dict[str, Any]:
         case quorate.Stored():
             return {
                 "is": "stored",
+                **({"values": [show(value) for value in result.values]} if isinstance(result, quorate.Updated) else {}),
                 "siblings": result.siblings,
                 "stands_alone": result.context is not None,
                 "context": None if result.context is None else str(result.context),

@@ -56,7 +56,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "explain": ({"key"}, ()),
     "put": ({"key", "value", "codec", "context", "ttl_ms", "expires_at_ms"}, (*WRITE, "context", "ttl", "expires_at")),
     "delete": ({"key", "context"}, (*WRITE, "context")),
-    "update": ({"key", "add", "ttl_ms"}, ("level", "r", "w", "n", "timeout", "ttl")),
+    "update": ({"key", "add", "action", "ttl_ms"}, ("level", "r", "w", "n", "timeout", "ttl")),
     "increment": ({"key", "by", "minimum", "maximum", "ttl_ms"}, ("by", "minimum", "maximum", "ttl")),
     "compare_and_set": ({"key", "expected", "value"}, ()),
     "lock": ({"key", "ttl_ms", "wait_ms", "holder", "auto_renew"}, ("ttl", "wait", "holder", "auto_renew")),
@@ -290,6 +290,8 @@ class Scenario:
                 return [pattern.data(step["key"]), self._option("ttl", step)]
             case "compare_and_set":
                 return [pattern.data(step[field]) for field in ("key", "expected", "value")]
+            case "update" if "action" in step:
+                return [pattern.data(step["key"]), lambda _: quorate.UpdateAction(step["action"])]
             case "update":
                 return [pattern.data(step["key"]), functools.partial(pattern.union, step["add"])]
             case "get_many" | "delete_many":

@@ -41,7 +41,7 @@ REPLACEMENTS: tuple[tuple[str, str], ...] = (
     (r"\n\nasync def _merged\(.*?\n    return .*\n", ""),
     (r"await _merged\(update, (merge\(values\))\)", r"\1"),
     (r"AsyncMerge, (BucketDefaults, .*Level), ", r"\1, Merge, "),
-    (r" \| Awaitable\[T\]", ""),
+    (r" \| Awaitable\[T \| UpdateAction\]", ""),
     (r"AsyncMerge", "Merge"),
     (r"AsyncIterator, Awaitable, Callable, Generator, Iterable", "Callable, Iterable, Iterator"),
     (r"AsyncIterator", "Iterator"),

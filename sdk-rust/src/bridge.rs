@@ -57,7 +57,7 @@ use bytes::Bytes;
 use dynamo::layout::{Level, NodeIndex};
 
 use crate::{
-    Client, Completer, Consistency, Error, Explanation, Lookup, Scanned, Stats, Stored,
+    Client, Completer, Consistency, Error, Explanation, Lookup, Merged, Scanned, Stats, Stored, Updated,
     types::{self, Kind},
 };
 
@@ -190,7 +190,7 @@ pub enum Ask {
     /// Start a round of an update: [`Answer::Values`], which the caller merges.
     UpdateRead(Arc<Update>),
     /// Finish the round by writing the merged value: [`Answer::Updated`]. `None` means that another round is needed.
-    UpdateWrite(Arc<Update>, Bytes),
+    UpdateWrite(Arc<Update>, Merged),
     /// Read the next page of a scan or a watch: [`Answer::Page`]. Request only one page at a time.
     ScanPage(Arc<ScanPages>),
     /// Look up a key's partition and owners: [`Answer::Explanation`].
@@ -224,7 +224,7 @@ pub enum Answer {
     /// [`Ask::Increment`], exactly one value.
     Values(Vec<Bytes>),
     /// The result of [`Ask::UpdateWrite`]. `None` means that another writer got there first: read and merge again.
-    Updated(Option<Stored>),
+    Updated(Option<Updated>),
     /// The result of [`Ask::ScanPage`], where an empty page marks the end of a scan, or of [`Request::List`].
     Page(Vec<Scanned>),
     /// The result of [`Ask::Explain`].

@@ -123,6 +123,15 @@ impl Client {
         self.bucket.update(key, merge).await
     }
 
+    /// Performs a read-modify-write that can also delete or keep the value. See [`Bucket::update_with`].
+    pub async fn update_with(
+        &self,
+        key: impl IntoBytes,
+        merge: impl FnMut(&[bytes::Bytes]) -> crate::Merged,
+    ) -> Result<crate::Updated, Error> {
+        self.bucket.update_with(key, merge).await
+    }
+
     /// Extends the TTL of a key in the default bucket. See [`Bucket::touch`].
     pub fn touch(&self, key: impl IntoBytes, ttl: Duration) -> Touch {
         self.bucket.touch(key, ttl)

@@ -71,7 +71,7 @@ fn filled(asked: Consistency, mut client: Consistency) -> Consistency {
         return asked;
     }
     client.override_with(asked);
-    Consistency { n: asked.n, ..client }
+    Consistency { n: asked.n, is_for_update: asked.is_for_update, ..client }
 }
 
 /// The properties of a bucket, if they take precedence over the client's level.

@@ -23,7 +23,7 @@ use std::{any::type_name, fmt, marker::PhantomData};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Bucket, Delete, Error, Found, IntoBytes, KeyName, Put, Stored, found::Origin};
+use crate::{Bucket, Delete, Error, Found, IntoBytes, KeyName, Merged, Put, Stored, Updated, found::Origin};
 
 // For the language bindings, whose codecs are not `Codec`s.
 #[doc(hidden)]
@@ -133,13 +133,34 @@ impl<C: Codec> TypedBucket<C> {
         key: impl IntoBytes,
         mut merge: impl FnMut(Vec<C::Value>) -> C::Value,
     ) -> Result<Stored, Error> {
+        Ok(self.update_encoded(key.into_bytes(), |values| Merged::Value(merge(values))).await?.stored)
+    }
+
+    /// Performs a read-modify-write that can also delete or keep the value. See [`Bucket::update_with`].
+    pub async fn update_with(
+        &self,
+        key: impl IntoBytes,
+        merge: impl FnMut(Vec<C::Value>) -> Merged<C::Value>,
+    ) -> Result<Updated<C::Value>, Error> {
         let key = key.into_bytes();
+        let Updated { values, stored } = self.update_encoded(key.clone(), merge).await?;
+        let values = self.decode_all(&key, &values).map_err(Error::with_something_applied)?;
+        Ok(Updated { values, stored })
+    }
+
+    async fn update_encoded(
+        &self,
+        key: Bytes,
+        mut merge: impl FnMut(Vec<C::Value>) -> Merged<C::Value>,
+    ) -> Result<Updated, Error> {
+        let merge_bytes =
+            |values: &[Bytes]| merge(self.decode_all(&key, values)?).try_map(|value| self.encode_over(&value, values));
+        self.bucket.try_update(key.clone(), merge_bytes).await
+    }
+
+    fn decode_all(&self, key: &Bytes, values: &[Bytes]) -> Result<Vec<C::Value>, Error> {
         let origin = Origin::of(&self.bucket.address(key.clone()));
-        let merge_bytes = |stored: &[Bytes]| {
-            let values = stored.iter().map(|bytes| self.decode_at(Some(&origin), bytes)).collect::<Result<_, _>>()?;
-            self.encode_over(&merge(values), stored)
-        };
-        self.bucket.try_update(key, merge_bytes).await
+        values.iter().map(|bytes| self.decode_at(Some(&origin), bytes)).collect()
     }
 
     fn encode(&self, value: &C::Value) -> Result<Bytes, Error> {

@@ -12,6 +12,7 @@ mod attempts;
 mod backlog;
 mod backoff;
 mod completion;
+mod conflicts;
 mod edits;
 mod increments;
 mod large;
@@ -426,7 +427,9 @@ impl Engine {
         let owners_used = operation.consistency.n;
         let level = operation.consistency.level.unwrap_or_else(|| level_of(&self.layout, &operation.address.bucket));
         let fallbacks = level == Level::Available;
-        let route = Route { id: &id, kind: entry.kind, owners_used, fallbacks, tried: &entry.tried };
+        // An update reads from the node that will judge its write, so that it sees every version there.
+        let kind = if operation.consistency.is_for_update { Kind::Write } else { entry.kind };
+        let route = Route { id: &id, kind, owners_used, fallbacks, tried: &entry.tried };
         let in_subset = self.in_subset(route).filter(|_| may_forward(entry, entry.sent + 1));
         let named = in_subset.or_else(|| self.named_owner(entry)).or_else(|| self.shortcut(entry));
         let choose = self.settings.choice();

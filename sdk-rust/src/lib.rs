@@ -126,6 +126,7 @@ pub use request::{Delete, Exists, Get, Put, Touch};
 pub use scan::{Scan, Scanned};
 pub use session::Session;
 pub use submission::Completer;
+pub use update::{Merged, Updated};
 #[doc(hidden)]
 pub use url::Url;
 pub use view::{Explanation, Stats};

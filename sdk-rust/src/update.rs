@@ -2,6 +2,8 @@
 //! value in between. The caller runs the merge function between the steps, so that function can be in any language, can
 //! take any time, and need not know why a round is repeated.
 
+mod calls;
+
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -10,22 +12,23 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    operation::{Action, Address, Basis, Operation, inherited_expiry},
+    operation::{Action, Address, Basis, Consistency, Operation, inherited_expiry},
 };
 use schema::convert::TraceContext;
 use tokio::{sync::oneshot, time::timeout_at};
 
 use crate::{
-    Bucket, Error, IntoBytes, Lookup, Session, Stored, deadline,
+    Bucket, Context, Error, Lookup, Session, Stored, deadline,
     found::last_expiry,
     handle::Handle,
     random::Random,
     request::{self, Defaults, set_context},
     update_queue::{Handover, QueuePosition, ReadVersions, ResultSender, TURN_MAX, TurnSignal, UpdateOptions},
 };
+pub use calls::{Merged, Updated};
 
-/// Maximum number of read-merge-write rounds per update.
-const ROUNDS_MAX: u32 = 5;
+/// How often an update may find that the key has too many siblings for its write.
+const OVERFLOWS_MAX: u32 = 5;
 
 /// Maximum number of updates that are combined into one write. The first of them waits until the last has merged.
 const COMBINED_UPDATES_MAX: usize = 32;
@@ -35,8 +38,7 @@ const COMBINED_UPDATES_MAX: usize = 32;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// An update in progress. Run one step at a time: read, write, and read again if [`Update::finish_round`] returns
-/// `None`.
+/// An update in progress. Run one step at a time: read, write, and read again if the round has no result.
 pub struct Update {
     bucket: Bucket,
     address: Address,
@@ -54,22 +56,32 @@ struct State {
     turn: Option<TurnSignal>,
     /// The result of the last read; `None` before a read and after a write.
     seen: Option<ReadVersions>,
-    /// The values that the last read returned.
+    /// The key's values as this update has them: first those to merge, then its result.
     values: Vec<Bytes>,
-    /// The merged value that is being written, and the read it is based on.
-    merged: Option<(Bytes, ReadVersions)>,
+    /// While its write is in flight: the read that the write is based on.
+    writing: Option<ReadVersions>,
     /// Earlier updates whose changes are in this one's value, and which wait for its write.
     others: Vec<ResultSender>,
     /// When the first update in `others` began waiting.
     unwritten_since: Option<Instant>,
     /// When the last read was started.
     read_at: Option<Instant>,
-    rounds: u32,
-    /// The number of conflicts with other writers in a strong bucket, and whether to back off before the next read.
+    overflows: u32,
+    /// The number of conflicts with other writers, and whether to back off before the next read.
     conflicts: u32,
     must_pause: bool,
-    /// Whether an earlier round has stored a value.
-    stored: bool,
+    /// Whether its reads must reach an owner, because its function does not return a value to write.
+    needs_owner: bool,
+}
+
+/// What follows a call of the merge function.
+pub(crate) enum Step {
+    /// Nothing is written. The update has this result, or reads again.
+    Done(Option<Updated>),
+    /// The key's next update writes for both: see [`Update::written_by_next`].
+    Wait(oneshot::Receiver<Result<Stored, Error>>),
+    /// Execute this operation, and pass its result to [`Update::finish_round`].
+    Write(Operation),
 }
 
 /// The backoff after this many conflicts: a random time below a limit that doubles each time, so that competing writers
@@ -77,61 +89,6 @@ struct State {
 pub(crate) fn pause_after(conflicts: u32) -> Duration {
     let most = PAUSE_MIN.saturating_mul(1 << conflicts.min(16)).min(PAUSE_MAX);
     Duration::from_micros(Random::from_system().below(most.as_micros() as u64))
-}
-
-/// Ends the update when the future that executes it is dropped.
-struct EndedOnDrop(Arc<Update>);
-
-impl Bucket {
-    /// Performs a read-modify-write: reads the key, passes its values to `merge`, and replaces them with the result.
-    ///
-    /// `merge` receives no values if the key is absent, and several after concurrent writes. If another client writes
-    /// in between, its value becomes a sibling, and the update reads and merges again, up to a few times. `merge` may
-    /// therefore run more than once and must be deterministic.
-    ///
-    /// If every round races with another writer, the last merged value is still stored, and `siblings` in the result
-    /// gives the number of versions. Nothing is lost; the next reader merges them. The bucket's timeout covers all
-    /// rounds, including the time spent in `merge`.
-    ///
-    /// The new value inherits the expiry time of the values it replaces, unless the bucket handle has a
-    /// [`ttl`](Bucket::ttl). A client serializes its own updates to the same key.
-    pub async fn update<V: IntoBytes>(
-        &self,
-        key: impl IntoBytes,
-        mut merge: impl FnMut(&[Bytes]) -> V,
-    ) -> Result<Stored, Error> {
-        self.try_update(key.into_bytes(), |values| Ok(merge(values).into_bytes())).await
-    }
-
-    /// Like `update`, with a merge function that can fail. An error from it ends the update.
-    pub(crate) async fn try_update(
-        &self,
-        key: Bytes,
-        mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, Error>,
-    ) -> Result<Stored, Error> {
-        let update = EndedOnDrop(Arc::new(Update::new(self.clone(), key, self.defaults())));
-        let update = &update.0;
-        loop {
-            let values = if update.has_turn() {
-                let read = self.execute(update.read(), update.deadline()).await;
-                update.values(read.and_then(Lookup::from_reply))?
-            } else {
-                let update = Arc::clone(update);
-                self.handle().shared.on_thread(0, |_| async move { update.read_in_turn().await }).await??
-            };
-            let merged = merge(&values).map_err(|error| update.lock().explain(error))?;
-            let ended = if let Some(result) = update.leave_to_next(&merged) {
-                let update = Arc::clone(update);
-                self.handle().shared.on_thread(0, |_| async move { update.written_by_next(result).await }).await??
-            } else {
-                let written = self.execute(update.write(merged)?, update.deadline()).await;
-                update.finish_round(written.and_then(Stored::from_reply))?
-            };
-            if let Some(stored) = ended {
-                return Ok(stored);
-            }
-        }
-    }
 }
 
 impl Update {
@@ -155,7 +112,7 @@ impl Update {
     pub fn overdue(&self) -> Error {
         let message = "the update timed out before the values were merged, and the merged value was not sent; speed \
                        up the merge function or increase the timeout";
-        Error::timeout(message).with_story(self.lock().stored, None, 0, self.begun.elapsed())
+        Error::timeout(message).with_story(false, None, 0, self.begun.elapsed())
     }
 
     /// Ends the update, whatever its outcome, and unblocks the next update to the key. Call this if a merge can fail
@@ -163,11 +120,11 @@ impl Update {
     pub fn end(&self) {
         let mut state = self.lock();
         let (position, others) = (state.position.take(), std::mem::take(&mut state.others));
-        let is_writing = state.merged.is_some();
+        let is_writing = state.writing.is_some();
         drop(state);
         // This update's write is in flight, and may include the other updates' changes. If those were merged again, an
         // increment would be applied twice.
-        if is_writing && self.bucket.is_strong() {
+        if is_writing {
             let message = "this update was combined with another update from this client, which was canceled; read the key again before retrying";
             let error = Error::timeout(message).with_story(true, None, 0, self.begun.elapsed());
             // Sending fails if the other update has ended meanwhile.
@@ -228,8 +185,8 @@ impl Update {
                 let mut state = self.lock();
                 (state.seen, state.others) = (Some(handed.seen), handed.unwritten);
                 state.unwritten_since = handed.unwritten_since;
-                state.values = vec![handed.value];
-                return Ok(state.values.clone());
+                state.values.clone_from(&handed.values);
+                return Ok(handed.values);
             }
         }
         let read = self.bucket.execute(self.read(), self.deadline).await;
@@ -238,47 +195,84 @@ impl Update {
 
     /// The read that starts a round.
     pub(crate) fn read(&self) -> Operation {
-        self.lock().read_at = Some(Instant::now());
-        self.operation(Action::Get { without_values: false })
+        let mut state = self.lock();
+        state.read_at = Some(Instant::now());
+        self.operation(Action::Get { without_values: false }, !state.needs_owner)
     }
 
     /// The values to merge, from the read of a round: none when the key is absent, several when writes were concurrent.
     pub(crate) fn values(&self, read: Result<Lookup, Error>) -> Result<Vec<Bytes>, Error> {
         let mut state = self.lock();
-        let read = read.map_err(|error| state.explain(error))?;
-        let (context, siblings) = (read.context().clone(), read.siblings());
-        let read_at = state.read_at.unwrap_or(self.begun);
-        // A newer layout may have made the bucket strong.
-        let may_be_strong = self.bucket.is_strong() || read.receipt().epoch > self.handle().shared.layout().epoch;
-        let expires = if may_be_strong { inherited_expiry(last_expiry(siblings)) } else { last_expiry(siblings) };
-        state.seen = Some(ReadVersions { context, expires, read_at });
+        let read = read?;
+        let (siblings, receipt) = (read.siblings(), read.receipt().clone());
+        let may_lack_owner = receipt.stand_ins > 0 && !state.needs_owner;
+        let clock = siblings.iter().map(|sibling| sibling.clock).max().unwrap_or(0);
+        let count = u16::try_from(siblings.len()).unwrap_or(u16::MAX);
+        let summary = Stored { context: Some(read.context().clone()), siblings: count, clock, receipt };
+        let (expires, read_at) = (inherited_expiry(last_expiry(siblings)), state.read_at.unwrap_or(self.begun));
+        state.seen = Some(ReadVersions { summary, expires, read_at, may_lack_owner });
         state.values = siblings.iter().map(|sibling| sibling.value.clone()).collect();
         Ok(state.values.clone())
     }
 
-    /// Hands the write over to the key's next update, if one is queued that may continue from this value and none has
-    /// waited too long. [`Update::written_by_next`] then awaits the result.
-    pub(crate) fn leave_to_next(&self, merged: &Bytes) -> Option<oneshot::Receiver<Result<Stored, Error>>> {
+    /// Takes what the merge function has returned.
+    pub(crate) fn merged(&self, merged: Merged) -> Result<Step, Error> {
         let mut state = self.lock();
+        let seen = state.seen.take();
+        let mut seen =
+            seen.ok_or_else(|| Error::invalid("an update can write only once after each read; nothing was sent"))?;
+        let is_unchanged = match merged {
+            Merged::Value(value) => {
+                state.values = vec![value];
+                false
+            }
+            // Only a new value is right whatever the owners hold, because it becomes a sibling.
+            Merged::Delete | Merged::Unchanged if seen.may_lack_owner => {
+                (state.needs_owner, state.unwritten_since) = (true, None);
+                state.others.clear();
+                return Ok(Step::Done(None));
+            }
+            Merged::Delete => {
+                seen.expires = 0;
+                std::mem::take(&mut state.values).is_empty()
+            }
+            Merged::Unchanged => true,
+        };
+        if is_unchanged && state.others.is_empty() {
+            let mut stored = seen.summary;
+            stored.context.take_if(|_| stored.siblings > 1);
+            return Ok(Step::Done(Some(Updated { values: state.values.clone(), stored })));
+        }
+        match self.leave_to_next(&mut state, seen) {
+            Ok(result) => Ok(Step::Wait(result)),
+            Err(seen) => self.write(&mut state, *seen).map(Step::Write),
+        }
+    }
+
+    /// Hands the write over to the key's next update, if one is queued that may continue from these values and none has
+    /// waited too long. Otherwise it returns `seen`.
+    fn leave_to_next(
+        &self,
+        state: &mut State,
+        seen: ReadVersions,
+    ) -> Result<oneshot::Receiver<Result<Stored, Error>>, Box<ReadVersions>> {
         let since = state.unwritten_since.unwrap_or_else(Instant::now);
         // Where merging is slow, the last of many updates would write only after the first has timed out.
-        if state.others.len() + 1 >= COMBINED_UPDATES_MAX || since.elapsed() >= TURN_MAX {
-            return None;
-        }
-        let (position, seen) = (state.position.clone()?, state.seen.take()?);
+        let may_wait = state.others.len() + 1 < COMBINED_UPDATES_MAX && since.elapsed() < TURN_MAX;
+        let Some(position) = state.position.clone().filter(|_| may_wait) else { return Err(Box::new(seen)) };
         let (member, result) = oneshot::channel();
         let mut unwritten = std::mem::take(&mut state.others);
         unwritten.push(member);
-        let (value, options, unwritten_since) = (merged.clone(), self.options(), Some(since));
-        match position.pass_unwritten(Handover { value, seen, options, unwritten, unwritten_since }) {
+        let (values, options, unwritten_since) = (state.values.clone(), self.options(), Some(since));
+        match position.pass_unwritten(Handover { values, seen, options, unwritten, unwritten_since }) {
             None => {
                 state.position = None;
-                Some(result)
+                Ok(result)
             }
             Some(mut handover) => {
                 handover.unwritten.pop();
-                (state.seen, state.others) = (Some(handover.seen), handover.unwritten);
-                None
+                state.others = handover.unwritten;
+                Err(Box::new(handover.seen))
             }
         }
     }
@@ -288,7 +282,7 @@ impl Update {
     pub(crate) async fn written_by_next(
         &self,
         result: oneshot::Receiver<Result<Stored, Error>>,
-    ) -> Result<Option<Stored>, Error> {
+    ) -> Result<Option<Updated>, Error> {
         match timeout_at(self.deadline.into(), result).await {
             Ok(Ok(written)) => self.finish_round(written),
             // The other update failed before it could write.
@@ -299,64 +293,63 @@ impl Update {
 
     /// Builds the write that ends a round. It replaces exactly the versions that were merged, and inherits their expiry
     /// time unless the update has its own TTL.
-    pub(crate) fn write(&self, merged: Bytes) -> Result<Operation, Error> {
-        let mut state = self.lock();
-        let seen = state.seen.take();
-        let seen =
-            seen.ok_or_else(|| Error::invalid("an update can write only once after each read; nothing was sent"))?;
-        let mut action = request::put(merged.clone(), Basis::Local);
-        set_context(&mut action, seen.context.clone())?;
+    fn write(&self, state: &mut State, seen: ReadVersions) -> Result<Operation, Error> {
+        let mut action = match state.values.first() {
+            Some(value) => request::put(value.clone(), Basis::Local),
+            None => request::delete(Basis::Local),
+        };
+        set_context(&mut action, seen.summary.context.clone().unwrap_or(Context::EMPTY))?;
         match self.defaults.ttl {
             Some(ttl) => request::expire(&mut action, ttl),
             None => request::expire_at(&mut action, self.defaults.expires_at.unwrap_or(seen.expires)),
         }
-        state.merged = Some((merged, seen));
-        Ok(self.operation(action))
+        state.writing = Some(seen);
+        Ok(self.operation(action, true))
     }
 
-    /// Evaluates the write of a round: the update's result, or `None` if the key must be read and merged again.
-    pub(crate) fn finish_round(&self, written: Result<Stored, Error>) -> Result<Option<Stored>, Error> {
+    /// Evaluates the write of a round: the update's result, or `None` if the key must be read and merged again. That
+    /// happens only if nothing was stored, because the merge function would otherwise receive its own result.
+    pub(crate) fn finish_round(&self, written: Result<Stored, Error>) -> Result<Option<Updated>, Error> {
         let mut state = self.lock();
-        state.rounds += 1;
-        let may_repeat = state.rounds < ROUNDS_MAX;
-        let merged = state.merged.take();
+        let seen = state.writing.take();
         state.unwritten_since = None;
         for other in state.others.drain(..) {
             // Sending fails if the other update has ended meanwhile.
             _ = other.send(written.clone());
         }
-        let ended = match written {
-            Ok(stored) if stored.siblings > 1 && may_repeat => {
-                state.stored = true;
+        match &written {
+            Err(error) if error.maybe_applied() => {}
+            Err(Error::TooManySiblings(_)) if state.overflows < OVERFLOWS_MAX => {
+                state.overflows += 1;
                 return Ok(None);
             }
-            Err(Error::TooManySiblings(_)) if may_repeat => return Ok(None),
-            // Another writer won the race. Among concurrent writers of a strong key, one always makes progress.
-            Err(ref error @ Error::Conflict(_)) if !error.maybe_applied() && !self.remaining().is_zero() => {
+            // Another writer won the race, so one always makes progress.
+            Err(Error::Conflict(_)) if !self.remaining().is_zero() => {
                 (state.conflicts, state.must_pause) = (state.conflicts + 1, true);
                 return Ok(None);
             }
-            Ok(stored) => Ok(stored),
-            Err(error) => Err(state.explain(error)),
-        };
-        let position = state.position.take();
-        drop(state);
-        if let Some(position) = position {
-            position
-                .pass_on(ended.as_ref().ok().zip(merged).and_then(|(stored, merged)| self.handover(stored, merged)));
+            Ok(_) | Err(_) => {}
         }
-        ended.map(Some)
+        let (position, values) = (state.position.take(), std::mem::take(&mut state.values));
+        drop(state);
+        let updated = written.map(|stored| Updated { values, stored });
+        if let Some(position) = position {
+            position.pass_on(updated.as_ref().ok().zip(seen).and_then(|(updated, seen)| self.handover(updated, seen)));
+        }
+        updated.map(Some)
     }
 
-    /// Returns the starting point for the key's next update: the value that this one stored, if it has no siblings.
-    fn handover(&self, stored: &Stored, (value, seen): (Bytes, ReadVersions)) -> Option<Handover> {
-        let context = stored.context.clone().filter(|_| stored.siblings == 1)?;
+    /// Returns the starting point for the key's next update: what this one stored, if it has no siblings.
+    fn handover(&self, Updated { values, stored }: &Updated, seen: ReadVersions) -> Option<Handover> {
+        if stored.context.is_none() || usize::from(stored.siblings) != values.len() {
+            return None;
+        }
         let expires = match self.defaults.ttl {
             Some(ttl) => hlc::clock_of(hlc::wall_ms_of(stored.clock).saturating_add(request::ttl_ms(ttl))),
             None => self.defaults.expires_at.unwrap_or(seen.expires),
         };
-        let (seen, options) = (ReadVersions { context, expires, ..seen }, self.options());
-        Some(Handover { value, seen, options, unwritten: Vec::new(), unwritten_since: None })
+        let (seen, options) = (ReadVersions { summary: stored.clone(), expires, ..seen }, self.options());
+        Some(Handover { values: values.clone(), seen, options, unwritten: Vec::new(), unwritten_since: None })
     }
 
     fn options(&self) -> UpdateOptions {
@@ -373,24 +366,14 @@ impl Update {
         Error::timeout(message).with_story(false, None, 0, self.begun.elapsed())
     }
 
-    fn operation(&self, action: Action) -> Operation {
-        Operation { address: self.address.clone(), consistency: self.defaults.consistency, action }
+    fn operation(&self, action: Action, is_for_update: bool) -> Operation {
+        // In a strong bucket, every write with a context is conditional.
+        let is_for_update = is_for_update && !self.bucket.is_strong();
+        let consistency = Consistency { is_for_update, ..self.defaults.consistency };
+        Operation { address: self.address.clone(), consistency, action }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for EndedOnDrop {
-    fn drop(&mut self) {
-        self.0.end();
-    }
-}
-
-impl State {
-    /// A value that an earlier round stored stays stored, even if a later round fails.
-    fn explain(&self, error: Error) -> Error {
-        if self.stored { error.with_something_applied() } else { error }
     }
 }

@@ -1,5 +1,5 @@
 //! Serializes one client's read-modify-write updates of the same key. If they all read concurrently, all but one would
-//! write with an outdated context and have to merge again, and the key would soon reach its sibling limit. Queued
+//! write with an outdated context and have to merge again. Queued
 //! updates skip the read: each starts from the value that its predecessor merged, and one write stores the changes of
 //! several.
 //!
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dynamo::{ident::StoreKey, operation::Consistency};
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::{Context, Error, Stored};
+use crate::{Error, Stored};
 
 /// How long one update may keep the others waiting: several times what a read, a merge and a write take on a busy
 /// machine.
@@ -54,18 +54,21 @@ pub(crate) type UpdateOptions = (Consistency, (Option<Duration>, Option<u64>), O
 /// The relevant part of a read's result.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadVersions {
-    /// A causal context that covers the versions that were read.
-    pub(crate) context: Context,
+    /// The versions that were read, with a causal context that covers them.
+    pub(crate) summary: Stored,
     /// The timestamp at which the last of those versions expires; 0 for never.
     pub(crate) expires: u64,
     /// When the read was started: it saw every write acknowledged before.
     pub(crate) read_at: Instant,
+    /// Whether it may have reached only fallbacks, and so may have missed every value.
+    pub(crate) may_lack_owner: bool,
 }
 
 /// The merged value of an update, from which the next one continues without a read.
 #[derive(Debug)]
 pub(crate) struct Handover {
-    pub(crate) value: Bytes,
+    /// One value, or none after a delete.
+    pub(crate) values: Vec<Bytes>,
     /// The read that the value is based on: a write of the value replaces these versions.
     pub(crate) seen: ReadVersions,
     pub(crate) options: UpdateOptions,

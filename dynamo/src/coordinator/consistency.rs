@@ -158,8 +158,12 @@ mod tests {
     /// The resolved numbers for a key with this many owners.
     fn resolve(level: Option<Level>, [r, w, n]: [u8; 3], owners: usize) -> Result<(usize, u8, u8), ErrorCode> {
         let bucket = BucketProperties { r: 1, w: 3, ..BucketProperties::default() };
-        let consistency = ResolvedConsistency::resolve(&Consistency { level, r: r.into(), w: w.into(), n }, &bucket, 3)
-            .map_err(|failure| failure.code)?;
+        let consistency = ResolvedConsistency::resolve(
+            &Consistency { level, r: r.into(), w: w.into(), n, is_for_update: false },
+            &bucket,
+            3,
+        )
+        .map_err(|failure| failure.code)?;
         let in_use = consistency.owners.min(owners);
         let number = |wanted: RequiredReplies| wanted.of(in_use as u8, 0, false);
         Ok((in_use, number(consistency.read), number(consistency.write)))

@@ -50,6 +50,11 @@ impl FailureReason {
             && is_needed(self.full.union(pending), quorums)
     }
 
+    /// Whether a replica has responded with an error that says more than that it is unreachable.
+    pub(super) fn is_specific(self) -> bool {
+        self.code.is_some_and(|code| weight(code) > weight(ErrorCode::ShuttingDown))
+    }
+
     /// Whether a replica omitted a record because the batch asked for too much at once.
     pub(super) fn is_too_large(self) -> bool {
         self.code == Some(ErrorCode::TooLarge)
@@ -188,6 +193,17 @@ impl QuorumFailure<'_> {
         failure.owners = self.route.nodes(self.route.owners());
         failure
     }
+}
+
+/// Enough nodes have answered a read, but none that has had the key for long enough to know its value.
+pub(super) fn no_owner_reached(state: &OperationState) -> Failure {
+    let consequence = match state.writes() {
+        true => "so this node can't tell what to remove; nothing was written. Try again when an owner is back",
+        false => "so its value is unknown. Try again when an owner is back",
+    };
+    let message = format!("none of the key's owners is reachable, {consequence}");
+    let owners = state.route.nodes(state.route.owners());
+    Failure { need: 1, owners, ..Failure::with_message(ErrorCode::Unavailable, message) }
 }
 
 /// The request was already forwarded once, and this node does not own the key.

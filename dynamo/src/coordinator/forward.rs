@@ -86,7 +86,7 @@ impl ForwardStage {
     /// Forwards a write that this node should coordinate, if an owner can be reached whose disk is much faster than
     /// this node's.
     pub(super) fn avoid_slow_disk(state: &mut OperationState, shared: &mut Shared) -> Option<Self> {
-        let me = shared.config.me.filter(|_| waits_for_own_disk(state))?;
+        let me = shared.config.me.filter(|_| avoids_slow_disks(state))?;
         let mut untried = ReplicaSet::NONE;
         for replica in state.route.owners().without(shared.unreachable(&state.route)).iter() {
             if shared.is_disk_slow(me, state.route.node(replica)) {
@@ -115,7 +115,7 @@ impl ForwardStage {
         let mut untried = ReplicaSet::NONE;
         for node in configuration.owners().take_while(|node| *node != me) {
             if let Some(replica) = state.route.find(node).filter(|replica| reachable.contains(*replica))
-                && !(waits_for_own_disk(state) && shared.is_disk_slow(node, me))
+                && !(avoids_slow_disks(state) && shared.is_disk_slow(node, me))
             {
                 untried.insert(replica);
             }
@@ -279,7 +279,7 @@ impl ForwardStage {
             let node = state.route.node(*replica);
             self.untried.iter().any(|other| shared.is_disk_slow(node, state.route.node(other)))
         };
-        self.untried.iter().find(|replica| !waits_for_own_disk(state) || !is_slow(replica))
+        self.untried.iter().find(|replica| !avoids_slow_disks(state) || !is_slow(replica))
     }
 
     fn add_owners(&mut self, failure: &Failure, state: &mut OperationState, shared: &Shared) {
@@ -300,10 +300,10 @@ impl ForwardStage {
     }
 }
 
-/// Whether an operation waits for its coordinator's disk. In a strong bucket any majority will do, and a second proposer would only
-/// compete with the usual one.
-fn waits_for_own_disk(state: &OperationState) -> bool {
-    state.writes() && !state.consistency.is_strong
+/// Whether an operation avoids a coordinator with a slow disk. In a strong bucket any majority will do, and a second proposer would only
+/// compete with the usual one. The write of an update does wait, but a second coordinator would miss its conflicts.
+fn avoids_slow_disks(state: &OperationState) -> bool {
+    state.writes() && !state.consistency.is_strong && !state.operation.expects_no_change()
 }
 
 /// Whether the other node did nothing because it is not an owner or is shutting down, so that another node may do it.

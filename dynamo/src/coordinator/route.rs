@@ -247,6 +247,11 @@ impl Route {
         self.owners
     }
 
+    /// The owners of the oldest active configuration. The others may not have received the partition yet.
+    pub(super) fn established_owners(&self) -> ReplicaSet {
+        self.configurations.into_iter().rfind(|owners| !owners.is_empty()).unwrap_or_default()
+    }
+
     pub(super) fn fallbacks(&self) -> ReplicaSet {
         self.replicas().without(self.owners)
     }

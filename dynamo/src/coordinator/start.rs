@@ -42,7 +42,7 @@ use crate::{
     layout::{BucketProperties, ConflictRule},
     operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM, WriteQuorum},
     quorum::CONFIGURATIONS_MAX,
-    replica::{MintBasis, UpdateTerms, Write, WriteFencing, decode_update},
+    replica::{Condition, MintBasis, UpdateTerms, Write, WriteFencing, decode_update},
     ring::LookupError,
     tick::Tick,
     token,
@@ -273,7 +273,8 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             if let Some(undelete) = token::undelete_of(token::of(basis)).filter(|_| shared.config.has_fences) {
                 let mut write = state.write(content_of(value, hash, shared)?, MintBasis::Local, op_id, seen_clock);
                 (write.expires, write.fencing.undeletes) = (expiry(state.now_wall_ms, ttl_ms), Some(undelete));
-                return ReadStage::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Read);
+                let purpose = Purpose::Update { write: Box::new(write), needs_owner: true };
+                return ReadStage::begin(purpose, state, shared).map(Stage::Read);
             }
             let basis = open_basis(basis, &address.store_key, shared)?;
             let write = state.write(content_of(value, hash, shared)?, basis, op_id, seen_clock);
@@ -289,8 +290,10 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             let update = Some(Box::new(UpdateTerms { is_retry, has_notes, retention, ..UpdateTerms::default() }));
             let (content, expires) = (content_of(changes, None, shared)?, expiry(state.now_wall_ms, ttl_ms));
             let write = Write { expires, update, ..state.write(content, MintBasis::Local, op_id, seen_clock) };
-            if decode_update(changes)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
-                return ReadStage::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Read);
+            let update = decode_update(changes)?;
+            if update.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
+                let purpose = Purpose::Update { write: Box::new(write), needs_owner: update.removes() };
+                return ReadStage::begin(purpose, state, shared).map(Stage::Read);
             }
             catch_up_and_write(write, state, shared)
         }
@@ -315,8 +318,15 @@ impl OperationState {
 }
 
 /// Reads from the other owners first if the write depends on something that this node may lack: the versions that a
-/// put without a context replaces, an earlier attempt, or the guard that a context has seen.
+/// put without a context replaces or that an update conflicts with, an earlier attempt, or the guard that a context has
+/// seen.
 fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
+    if state.operation.expects_no_change() {
+        // A fallback forgets a key once it has delivered its hints.
+        let since = if state.route.is_fallback() { 0 } else { state.attempt.since };
+        let is_retry = state.attempt.is_retry() || state.maybe_applied;
+        write.fencing.condition = Some(Condition { retried_since: is_retry.then_some(since) });
+    }
     let is_pinned = state.attempt.is_retry() || state.minted.is_some();
     let lacks_history = state.lacks_guard || is_pinned;
     write.fencing.may_mint_again = is_pinned && state.may_mint_again(shared);
@@ -329,7 +339,9 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
         may_catch_up && state.may_mint_again(shared) && awaits_peer() && !shared.trusts_itself(state);
     // A new sibling has no context that would bring the write fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
-    if (lacks_history || needs_fence || write.basis == MintBasis::Local)
+    let may_miss_conflict = write.fencing.condition.is_some()
+        && (shared.may_have_missed_writes(state) || state.route.view.lo < state.route.view.hi);
+    if (lacks_history || needs_fence || may_miss_conflict || write.basis == MintBasis::Local)
         && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))
         && let Some(catching_up) = CatchUpStage::begin(&write, state, shared)?
     {

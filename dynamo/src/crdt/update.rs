@@ -116,6 +116,11 @@ impl Update {
         self.changes.iter().any(|change| matches!(change, Change::Put(..) | Change::Remove(_) | Change::Clear))
     }
 
+    /// Whether it removes anything, which it can do only if it has read that.
+    pub fn removes(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::Remove(_) | Change::Clear))
+    }
+
     /// Whether it only removes, which limits on size must not prevent.
     pub fn only_removes(&self) -> bool {
         self.changes.iter().all(|change| matches!(change, Change::Remove(_) | Change::Clear))

@@ -12,6 +12,9 @@ pub struct Consistency {
     pub w: WriteQuorum,
     /// How many owners of the preference list are used; 0 for all N.
     pub n: u8,
+    /// Whether it is a step of a read-modify-write. Its put or delete then conflicts if the coordinator holds a version
+    /// that the context does not cover. Its get needs no owner if the result can become a sibling.
+    pub is_for_update: bool,
 }
 
 /// Which replicas must answer a read.
@@ -44,6 +47,11 @@ pub enum WriteQuorum {
 const COUNT_IN_MAJORITY_MAX: u8 = 2;
 
 impl Operation {
+    /// Whether it is the write of a read-modify-write. See [`Consistency::is_for_update`].
+    pub fn expects_no_change(&self) -> bool {
+        self.consistency.is_for_update && self.action.is_write()
+    }
+
     /// See [`Consistency::in_all_regions`].
     pub fn reads_all_regions(&self) -> bool {
         self.consistency.is_settling() && self.consistency.is_each_quorum() && !self.action.is_write()
@@ -54,21 +62,27 @@ impl Consistency {
     /// The highest `r` or `w` that the wire can carry. It exceeds every N, so nodes refuse it.
     pub const COUNT_MAX: u8 = 253;
 
+    const QUORUM: Self = Self {
+        level: Some(Level::Quorum),
+        r: ReadQuorum::OfLevel,
+        w: WriteQuorum::OfLevel,
+        n: 0,
+        is_for_update: false,
+    };
+
     /// The level `atomic`.
-    pub const ATOMIC: Self = Self { level: Some(Level::Quorum), r: ReadQuorum::Atomic, w: WriteQuorum::OfLevel, n: 0 };
+    pub const ATOMIC: Self = Self { r: ReadQuorum::Atomic, ..Self::QUORUM };
 
     /// The level `each_quorum`.
-    pub const EACH_QUORUM: Self =
-        Self { level: Some(Level::Quorum), r: ReadQuorum::OfLevel, w: WriteQuorum::EachQuorum, n: 0 };
+    pub const EACH_QUORUM: Self = Self { w: WriteQuorum::EachQuorum, ..Self::QUORUM };
 
     /// A settling read of a strong key.
-    pub const SETTLING: Self =
-        Self { level: Some(Level::Quorum), r: ReadQuorum::Settling, w: WriteQuorum::OfLevel, n: 0 };
+    pub const SETTLING: Self = Self { r: ReadQuorum::Settling, ..Self::QUORUM };
 
     /// A get that first fetches its key from the other regions, at `quorum` or `all`. For sessions. Nodes before
     /// version 0.3 refuse it.
     pub fn in_all_regions(level: Level) -> Self {
-        Self { level: Some(level), r: ReadQuorum::Settling, w: WriteQuorum::EachQuorum, n: 0 }
+        Self { level: Some(level), r: ReadQuorum::Settling, ..Self::EACH_QUORUM }
     }
 
     pub fn is_settling(&self) -> bool {

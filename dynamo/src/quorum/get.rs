@@ -182,6 +182,10 @@ impl ReadTally {
         self.read
     }
 
+    pub fn failed(&self) -> ReplicaSet {
+        self.failed
+    }
+
     /// Whether an owner's record is known only by its digest.
     pub fn has_unread(&self) -> bool {
         self.groups().any(|group| !group.read && !group.replicas.is_empty())

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::{
     Limits, MintBasis, Minted, OBJECT_BYTES_MAX, Pinning, ReplicaReply, Rows, Write,
     apply::{PreviousRecord, Work},
+    condition,
     merge::StoredRecord,
     update::{self, Minter, ReplacedStates},
 };
@@ -98,7 +99,7 @@ fn mint_plain(
     limits: &Limits,
     (stored, mut object): (Bytes, Object),
     address: &Address,
-    write: Write,
+    mut write: Write,
 ) -> Result<MintOutcome, Failure> {
     let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
@@ -148,6 +149,7 @@ fn mint_plain(
         }
     } else if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
+        condition::apply(&object, &mut write, limits.memory)?;
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {
             // This may be below the write fence, but every duplicate that gave way to the replaced versions gives way

@@ -83,6 +83,7 @@ pub(super) fn encode_consistency(mut wire: wire::consistency::Builder<'_>, consi
     wire.set_r(consistency.r.into());
     wire.set_w(consistency.w.into());
     wire.set_n(consistency.n);
+    wire.set_for_update(consistency.is_for_update);
 }
 
 pub(super) fn decode_consistency(
@@ -102,7 +103,13 @@ pub(super) fn decode_consistency(
             ));
         }
     };
-    Ok(Consistency { level, r: consistency.get_r().into(), w: consistency.get_w().into(), n: consistency.get_n() })
+    Ok(Consistency {
+        level,
+        r: consistency.get_r().into(),
+        w: consistency.get_w().into(),
+        n: consistency.get_n(),
+        is_for_update: consistency.get_for_update(),
+    })
 }
 
 fn wire_level(level: Option<Level>) -> wire::Level {

@@ -231,8 +231,12 @@ pub(super) fn encode_bucket(
     properties: &BucketProperties,
 ) {
     bucket.set_name(name);
-    let consistency =
-        Consistency { level: Some(properties.level), r: properties.r.into(), w: properties.w.into(), n: 0 };
+    let consistency = Consistency {
+        level: Some(properties.level),
+        r: properties.r.into(),
+        w: properties.w.into(),
+        ..Consistency::default()
+    };
     encode_consistency(bucket.reborrow().init_consistency(), &consistency);
     bucket.set_conflict_rule(match properties.conflict_rule {
         ConflictRule::Siblings => wire::ConflictRule::Siblings,

@@ -20,11 +20,11 @@ from quorate._async import AsyncBucket, AsyncClient, AsyncFeed, AsyncGroup, Asyn
 from quorate._async_datatypes import AsyncCounter, AsyncMap, AsyncSet
 from quorate._async_ranking import AsyncRanking
 from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
-from quorate._native import Absent, Context, Found, Scanned, Session, Stored, __version__
+from quorate._native import Absent, Context, Found, Scanned, Session, Stored, Updated, __version__
 from quorate._sync import Bucket, Client, Feed, Group, Lock, Watch
 from quorate._sync_datatypes import Counter, Map, Set
 from quorate._sync_ranking import Ranking
-from quorate._types import AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver
+from quorate._types import DELETE, UNCHANGED, AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver, UpdateAction
 from quorate.codecs import Codec
 from quorate.errors import (
     ClientClosedError,
@@ -107,6 +107,10 @@ __all__ = [
     "SiblingsError",
     "Stats",
     "Stored",
+    "DELETE",
+    "UNCHANGED",
+    "UpdateAction",
+    "Updated",
     "TimeoutError",
     "TooLargeError",
     "TooManySiblingsError",

@@ -19,8 +19,8 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 from quorate import _contents, _native
 from quorate._async_datatypes import AsyncCounter, AsyncMap, AsyncSet
 from quorate._async_ranking import AsyncRanking
-from quorate._native import Absent, Context, Found, Scanned, Session, Stored
-from quorate._types import AsyncMerge, BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Resolver, T, WhenFull
+from quorate._native import Absent, Context, Found, Scanned, Session, Stored, Updated
+from quorate._types import AsyncMerge, BucketDefaults, Compression, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Resolver, T, UpdateAction, WhenFull
 from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
 from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
@@ -352,13 +352,14 @@ class _AsyncKeyspace(Generic[T]):
         self: _AsyncKeyspace[bytes], key: Data, merge: AsyncMerge, *, ttl: Duration | None = None,
         level: Level | None = None, r: int | None = None, w: int | None = None, n: int | None = None,
         timeout: Duration | None = None,
-    ) -> Stored: ...
+    ) -> Updated[bytes]: ...
     @overload
     async def update(
-        self, key: Data, merge: Callable[[list[T]], T | Awaitable[T]], *, ttl: Duration | None = None,
+        self, key: Data, merge: Callable[[list[T]], T | UpdateAction | Awaitable[T | UpdateAction]], *,
+        ttl: Duration | None = None,
         level: Level | None = None, r: int | None = None, w: int | None = None, n: int | None = None,
         timeout: Duration | None = None,
-    ) -> Stored: ...
+    ) -> Updated[T]: ...
     async def update(
         self,
         key: Data,
@@ -370,30 +371,32 @@ class _AsyncKeyspace(Generic[T]):
         w: int | None = None,
         n: int | None = None,
         timeout: Duration | None = None,
-    ) -> Stored:
+    ) -> Updated[Any]:
         """Performs a read-modify-write: reads the key, calls `merge`, and replaces the values with its result.
 
-        `merge` receives all concurrent values, oldest first, or an empty list if the key is absent. If another client
-        writes in between, `merge` is called again with the new values, so it must be deterministic. The timeout
-        includes the time spent in `merge`, but a regular function is not interrupted. A client serializes its own
-        updates to the same key.
+        `merge` receives all concurrent values, oldest first, or an empty list if the key is absent. It returns the new
+        value, `quorate.DELETE` or `quorate.UNCHANGED`. If another client writes in between, nothing is stored, and
+        `merge` is called again with the new values. The timeout includes the time spent in `merge`, but a regular
+        function is not interrupted. A client serializes its own updates to the same key.
+
+        Outside strong buckets, each update applies exactly once while one node coordinates the key. During a failover
+        or a partition, concurrent results become siblings, of which an `lww` bucket shows the latest.
 
         The new value expires after `ttl` if given, and otherwise inherits the expiry time of the values it
         replaces.
 
         >>> def add_milk(carts):
         ...     return b"\\n".join({b"milk", *(item for cart in carts for item in cart.split(b"\\n"))})
-        >>> stored = await db.update("cart", add_milk)
-        >>> (await db.get("cart")).value
+        >>> (await db.update("cart", add_milk)).value
         b'milk'
         """
         update = self._calls.begin_update(key, ttl, level, r, w, n, timeout)
         try:
             while True:
                 values = await self._ended(self._calls.update_read(update))
-                stored = await self._ended(self._calls.update_write(update, await _merged(update, merge(values))))
-                if stored is not None:
-                    return stored
+                updated = await self._ended(self._calls.update_write(update, await _merged(update, merge(values))))
+                if updated is not None:
+                    return updated
         finally:
             update.end()
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict
+from enum import Enum
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -29,7 +30,7 @@ else:
 
 __all__ = [
     "AsyncMerge", "BucketDefaults", "Compression", "ConflictRule", "Data", "Duration", "Entries", "EntriesOf", "Level", "Merge",
-    "Resolver", "T", "WhenFull",
+    "Resolver", "T", "WhenFull", "DELETE", "UNCHANGED", "UpdateAction",
 ]
 
 Duration: TypeAlias = float | timedelta
@@ -47,10 +48,24 @@ Compression: TypeAlias = Literal["none"] | Literal["zstd"]
 Level: TypeAlias = Literal["one"] | Literal["available"] | Literal["quorum"] | Literal["atomic"] | Literal["each_quorum"] | Literal["all"]
 """The consistency level of a call, which determines how many replicas must respond."""
 
-Merge: TypeAlias = Callable[[list[bytes]], Data]
+
+class UpdateAction(Enum):
+    """What the function of an `update` can return instead of a value."""
+
+    DELETE = "delete"
+    UNCHANGED = "unchanged"
+
+
+DELETE: Final = UpdateAction.DELETE
+"""Makes an `update` delete the values that its function received."""
+
+UNCHANGED: Final = UpdateAction.UNCHANGED
+"""Makes an `update` write nothing, so the key also keeps its expiry time and its siblings."""
+
+Merge: TypeAlias = Callable[[list[bytes]], Data | UpdateAction]
 """Merges concurrent values into one. The list is ordered oldest first and may be empty."""
 
-AsyncMerge: TypeAlias = Callable[[list[bytes]], Data | Awaitable[Data]]
+AsyncMerge: TypeAlias = Callable[[list[bytes]], Data | UpdateAction | Awaitable[Data | UpdateAction]]
 """Like `Merge`, but may also be a coroutine function."""
 
 Resolver: TypeAlias = Callable[[list[bytes]], Data]

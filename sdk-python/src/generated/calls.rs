@@ -596,10 +596,10 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = {
-                    let merged = this.get().0.format().encode(value, "the merged value")?;
+                    let merged = crate::updated::merged(this.get().0.format(), value, &update.0.here()?.values_read())?;
                     Ask::UpdateWrite(Arc::clone(update.0.here()?), merged)
                 };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Decoded(update.1.clone())))
             }
 
             #[pyo3(signature = (pages, /))]

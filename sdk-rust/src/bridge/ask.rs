@@ -24,7 +24,7 @@ use crate::{
     request::{self, Defaults},
     trace::Trace,
     types::{self, Kind},
-    update::Update,
+    update::{Step, Update},
 };
 
 impl Bucket {
@@ -81,15 +81,16 @@ impl Bucket {
                 })
             }
             Ask::UpdateWrite(update, merged) => {
-                if let Some(result) = update.leave_to_next(&merged) {
-                    let call = call.step_of(&update);
-                    let written = move |_| async move { update.written_by_next(result).await.map(Answer::Updated) };
-                    return tasks::begin(&call, written);
+                let call = call.step_of(&update);
+                match update.merged(merged)? {
+                    Step::Done(ended) => tasks::begin(&call, |_| async move { Ok(Answer::Updated(ended)) }),
+                    Step::Wait(result) => tasks::begin(&call, move |_| async move {
+                        update.written_by_next(result).await.map(Answer::Updated)
+                    }),
+                    Step::Write(operation) => call.translated(operation, move |reply| {
+                        update.finish_round(reply.and_then(Stored::from_reply)).map(Answer::Updated)
+                    }),
                 }
-                let (operation, call) = (update.write(merged)?, call.step_of(&update));
-                call.translated(operation, move |reply| {
-                    update.finish_round(reply.and_then(Stored::from_reply)).map(Answer::Updated)
-                })
             }
             Ask::ScanPage(pages) => {
                 let call = call.until(deadline::after(pages.timeout()));

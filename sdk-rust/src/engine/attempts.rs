@@ -182,7 +182,7 @@ impl Engine {
         )
     }
 
-    fn first_owner(&self, ticket: OperationTicket) -> Option<(NodeIndex, LinkId)> {
+    pub(super) fn first_owner(&self, ticket: OperationTicket) -> Option<(NodeIndex, LinkId)> {
         let id = self.table.get(ticket)?.submission.operation.address.store_key.id();
         let node = self.layout.owners(self.layout.partition(&id)).next()?;
         Some((node, *self.of_member.get(usize::from(node.0))?))

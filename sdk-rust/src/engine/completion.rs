@@ -12,6 +12,7 @@ use schema::convert::ReplyHeader;
 use super::{
     Call, Effect, Engine,
     backoff::RetryDecision,
+    conflicts::AfterConflict,
     large::average_answer,
     link::{LinkId, average},
     order::Place,
@@ -90,11 +91,18 @@ impl Engine {
     /// Handles a failed attempt. An error from an earlier attempt only indicates whether that attempt may have stored
     /// something.
     pub(super) fn attempt_failed(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
+        let first_owner = self.first_owner(ticket).map(|(_, link)| link);
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.note_doubt(&error);
         let under_way = matches!(entry.stage, Stage::Gathered { .. } | Stage::Sent { .. });
         if entry.attempt != ticket.attempt || !under_way {
             return;
+        }
+        if let AttemptError::Refused(Failure { code: ErrorCode::Conflict, maybe_applied, .. }) = error
+            && entry.is_plain_update()
+            && entry.note_conflict(maybe_applied, first_owner, &self.layout) == AfterConflict::WriteAsSibling
+        {
+            return self.restamp(now, ticket, error);
         }
         if error.may_have_applied() {
             entry.attempts.note_doubt();
@@ -159,8 +167,8 @@ impl Engine {
         }
     }
 
-    /// Resends a write whose stamp or limit was rejected, with a new one. This does not count as a retry, because the
-    /// node is healthy.
+    /// Resends a write whose stamp, limit or condition was rejected, with a new one. This does not count as a retry,
+    /// because the node is healthy.
     fn restamp(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
         self.leave_link(ticket);
         let Some(entry) = self.table.get_mut(ticket) else { return };

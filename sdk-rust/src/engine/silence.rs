@@ -120,7 +120,9 @@ impl Engine {
         let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::NewWrites };
         // An older or a distant node would not catch up afterward, and its next puts would become siblings.
         let is_bound = || entry.kind == Kind::Write && (target.clock.1 == 0 || !self.locality.distance.is_zero());
-        if target.silence.avoided_by < least || is_bound() {
+        // Two coordinators would miss each other's updates, so those leave a node only once an attempt has failed.
+        let is_update = entry.submission.operation.expects_no_change() && entry.last_error.is_none();
+        if target.silence.avoided_by < least || is_bound() || is_update {
             return None;
         }
         let operation = &entry.submission.operation;

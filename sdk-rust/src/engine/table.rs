@@ -76,6 +76,9 @@ pub(crate) struct Entry {
     pub(super) refusal: Option<Box<Failure>>,
     /// Whether an attempt may have stored something.
     pub(super) maybe_applied: bool,
+    /// Whether an attempt is in doubt for another reason than a timeout. Its node may then have replicated a version
+    /// that it has lost itself, to a crash or a failed commit.
+    pub(super) has_failed_in_doubt: bool,
     /// Whether the client changed regions while it was in doubt.
     pub(super) has_moved: bool,
     /// Whether it must be sent in a call of its own, because its reply did not fit into a batch.
@@ -141,6 +144,7 @@ impl Entry {
             full: Vec::new(),
             refusal: None,
             maybe_applied: false,
+            has_failed_in_doubt: false,
             has_moved: false,
             alone: false,
             tried: Vec::new(),
@@ -165,7 +169,16 @@ impl Entry {
 impl Entry {
     /// Records whether a failed attempt may have stored something.
     pub(super) fn note_doubt(&mut self, error: &AttemptError) {
+        self.has_failed_in_doubt |= match error {
+            AttemptError::NotSent | AttemptError::TimedOut => false,
+            AttemptError::ConnectionLost => true,
+            AttemptError::Refused(it) => {
+                it.maybe_applied && !matches!(it.code, ErrorCode::QuorumTimeout | ErrorCode::Conflict)
+            }
+        };
         match error {
+            // See `Entry::note_conflict`.
+            AttemptError::Refused(failure) if failure.code == ErrorCode::Conflict && self.is_plain_update() => {}
             // A strong bucket remembers what it has executed, and reports if it may have forgotten it. Another attempt
             // can only be applied later if it expects no value, because the value may be gone by then.
             AttemptError::Refused(failure) if failure.code == ErrorCode::Conflict => {
@@ -173,6 +186,11 @@ impl Entry {
             }
             _ => self.maybe_applied |= self.kind == Kind::Write && error.may_have_applied(),
         }
+    }
+
+    /// Whether it is the write of an `update` outside strong buckets.
+    pub(super) fn is_plain_update(&self) -> bool {
+        self.submission.operation.expects_no_change() && self.lane.is_none()
     }
 
     pub(super) fn is_wanted(&self) -> bool {

@@ -109,7 +109,8 @@ impl Session {
                     && !operation.consistency.is_each_quorum()
                     && !is_safe(&operation.consistency, &bucket)
                 {
-                    operation.consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
+                    let (level, is_for_update) = (Some(Level::Quorum), operation.consistency.is_for_update);
+                    operation.consistency = Consistency { level, is_for_update, ..Consistency::default() };
                 }
                 let is_delete = matches!(operation.action, Action::Delete { .. });
                 OperationKind::Write { is_safe: is_safe(&operation.consistency, &bucket), is_delete }

@@ -420,19 +420,20 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
         Ok(Answer::Values(values)) => values,
         other => panic!("{other:?}"),
     };
-    let write = |value: &'static str| match ask(&client, Ask::UpdateWrite(Arc::clone(&update), value.into())) {
+    let write = |value: &'static str| match ask(
+        &client,
+        Ask::UpdateWrite(Arc::clone(&update), quorate::Merged::Value(value.into())),
+    ) {
         Ok(Answer::Updated(updated)) => updated,
         other => panic!("{other:?}"),
     };
     assert_eq!(values(), [&b"a"[..]]);
     ask(&client, put("cart", "b")).unwrap();
     assert!(write("ac").is_none(), "another writer was quicker");
-    let mut both = values();
-    both.sort();
-    assert_eq!(both, [&b"ac"[..], b"b"]);
-    assert_eq!(write("abc").unwrap().siblings, 1);
+    assert_eq!(values(), [&b"b"[..]]);
+    assert_eq!(write("bc").unwrap().stored.siblings, 1);
     assert!(matches!(
-        ask(&client, Ask::UpdateWrite(Arc::clone(&update), "again".into())),
+        ask(&client, Ask::UpdateWrite(Arc::clone(&update), quorate::Merged::Unchanged)),
         Err(Error::InvalidRequest(_))
     ));
     assert!(!update.remaining().is_zero() && update.remaining() < Duration::from_secs(60));

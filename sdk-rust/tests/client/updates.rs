@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, thread, time::Duration};
 
-use dynamo::operation::Action;
 use dynamo::operation::TTL_IS_CLOCK_FROM;
+use dynamo::operation::{Action, ErrorCode, Failure};
 use futures_util::future::join_all;
 use quorate::{
-    Bytes, Client, Error,
+    Bytes, Client, Error, Merged,
     bridge::{Answer, Ask, CallOptions, Outbox, Waiter},
 };
 
@@ -42,6 +42,62 @@ fn hundreds_of_updates_at_once_all_succeed_with_a_few_reads_and_writes() {
             "{reads} reads, {writes} writes: those that wait go on from what was merged"
         );
     });
+}
+
+#[test]
+fn queued_updates_that_delete_or_keep_the_value_see_each_others_results() {
+    let cluster = Cluster::start(1);
+    run(async {
+        let db = cluster.client().await;
+        let steps = ["a", "keep", "b", "delete", "keep", "c", "keep"].repeat(5);
+        let update = |step: &'static str| {
+            db.update_with("set", move |seen| match step {
+                "keep" => Merged::Unchanged,
+                "delete" => Merged::Delete,
+                word => Merged::Value(with(seen, word).into()),
+            })
+        };
+        let results = join_all(steps.into_iter().map(update)).await;
+        let values: Vec<_> = results.into_iter().map(|updated| updated.unwrap().values.concat()).collect();
+        assert_eq!(values[..7], ["a", "a", "a b", "", "", "c", "c"].map(str::as_bytes));
+        assert_eq!(values[28..], ["a c", "a c", "a b c", "", "", "c", "c"].map(str::as_bytes));
+        assert_eq!(db.get("set").await.unwrap().unwrap().value().unwrap(), "c");
+    });
+}
+
+/// Updates a key whose first write meets `first`, and whose second finds a conflict. Returns how often the function ran.
+fn update_after(first: Act, conflict: Failure) -> (Result<quorate::Stored, Error>, u32, Cluster) {
+    let cluster = Cluster::start(1);
+    let mut acts = [first, Act::Fail(conflict)].into_iter();
+    cluster
+        .node(0)
+        .script(move |call| if call[0].action.is_write() { acts.next() } else { None }.unwrap_or(Act::Serve));
+    let mut calls = 0;
+    let result = run(async {
+        let db = cluster.builder().attempt_timeout(Duration::from_millis(500)).connect().await.unwrap();
+        let count = |_: &[Bytes]| {
+            calls += 1;
+            "value"
+        };
+        db.update("key", count).await
+    });
+    (result, calls, cluster)
+}
+
+#[test]
+fn the_function_runs_again_only_if_its_result_is_certainly_not_stored() {
+    let conflict = || Failure::new(ErrorCode::Conflict, "the key has changed");
+    let (result, calls, _) = update_after(Act::Hang, conflict());
+    assert_eq!((result.is_ok(), calls), (true, 2), "the same coordinator has ruled out the first attempt");
+
+    let (result, calls, _) = update_after(Act::Hang, conflict().after_another());
+    assert_eq!((result.unwrap_err().maybe_applied(), calls), (true, 1), "it has forgotten too much to tell");
+
+    let (result, calls, cluster) = update_after(Act::HangUp, conflict());
+    assert_eq!((result.is_ok(), calls), (true, 1), "after a possible restart, the result becomes a sibling");
+    let writes: Vec<_> = cluster.seen().into_iter().map(|it| it.operation).filter(|it| it.action.is_write()).collect();
+    assert_eq!(writes.iter().map(|write| write.expects_no_change()).collect::<Vec<_>>(), [true, true, false]);
+    assert!(writes.iter().all(|write| write.action.op_id() == writes[0].action.op_id()));
 }
 
 #[test]
@@ -149,7 +205,7 @@ fn a_merge_that_failed_elsewhere_lets_the_next_one_on() {
     failed.end();
     let next = begin(&client, 60_000);
     assert!(matches!(ask(Ask::UpdateRead(Arc::clone(&next))), Answer::Values(_)));
-    assert!(matches!(ask(Ask::UpdateWrite(next, "v".into())), Answer::Updated(Some(_))));
+    assert!(matches!(ask(Ask::UpdateWrite(next, Merged::Value("v".into()))), Answer::Updated(Some(_))));
 }
 
 #[test]

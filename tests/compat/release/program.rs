@@ -183,7 +183,7 @@ async fn a_client_for_another_language_needs_no_futures() -> Done {
         Ask::Exists { key: "greeting".into() },
         Ask::GetMany { keys: vec!["greeting".into()] },
         Ask::UpdateRead(Arc::clone(&update)),
-        Ask::UpdateWrite(update, "good day".into()),
+        Ask::UpdateWrite(update, quorate::Merged::Value("good day".into())),
         Ask::ScanPage(pages),
         Ask::Explain { key: "greeting".into() },
         Ask::Stats,

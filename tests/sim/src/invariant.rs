@@ -89,6 +89,13 @@ pub enum Invariant {
     I37,
     /// With one wrong clock in a ring of three or more, every node serves by the true time, within the tolerance.
     I38,
+    /// A get never reports an acknowledged value as absent, or a part of a counter, set or map as its whole, because it
+    /// has reached no owner.
+    I39,
+    /// A delete without a context, or a removal from a counter, set or map, takes into account what all owners had.
+    I40,
+    /// While one node coordinates a key, the write of an `update` replaces every version, or nothing is stored.
+    I41,
     /// The code under test never panics.
     Panic,
 }
@@ -134,6 +141,9 @@ impl Invariant {
             Self::I36 => "emptying a bucket leaves no earlier value",
             Self::I37 => "a client's calls on one key keep their order",
             Self::I38 => "one wrong clock does not change any node's time",
+            Self::I39 => "fallbacks alone never report a key as absent",
+            Self::I40 => "a delete or removal finds what all owners had",
+            Self::I41 => "an update applies once while one node coordinates",
             Self::Panic => "the code under test never panics",
         }
     }

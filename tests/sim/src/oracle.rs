@@ -49,6 +49,7 @@ pub mod regions;
 pub mod registers;
 mod revisions;
 mod rings;
+mod safe_defaults;
 pub mod sessions;
 mod states;
 pub mod strong;
@@ -109,6 +110,10 @@ pub struct Written {
     pub acknowledged: bool,
     /// If it was replaced and its key was reaped: the end of the grace period, after which a retry is a new write.
     pub new_write_from_ms: Option<u64>,
+    /// The dots that every owner had on disk when it began.
+    pub settled: Dots,
+    /// Whether it is the write of an `update`.
+    pub expects_no_change: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -142,6 +142,8 @@ pub struct Plan {
     pub has_application: bool,
     /// Whether the first client also makes ordered calls without waiting for them.
     pub has_pipelines: bool,
+    /// Whether some gets, and some writes with a context, are steps of an `update`.
+    pub has_updates: bool,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -199,12 +201,13 @@ impl Plan {
         }
     }
 
-    /// Adds an application to half of the seeds. Its reads repair keys, and could hide other faults.
+    /// Adds updates to some seeds, and an application to half of them. Its reads repair keys, and could hide other faults.
     #[must_use]
     pub fn with_application(self) -> Self {
         let is_possible = !self.is_strong && self.workload == Workload::Mixed;
         let has_pipelines = is_possible && self.strong.old_clients == 0 && self.seed % 6 == 1;
-        Self { has_application: is_possible && self.seed.is_multiple_of(3), has_pipelines, ..self }
+        let has_updates = !self.is_strong && self.strong.old_clients == 0 && self.seed % 5 < 2;
+        Self { has_application: is_possible && self.seed.is_multiple_of(3), has_pipelines, has_updates, ..self }
     }
 
     /// Whether operators or the autopilot may change the ring.
@@ -265,6 +268,7 @@ impl Plan {
             custody: Custody::OFF,
             has_application: false,
             has_pipelines: false,
+            has_updates: false,
         };
         plan.draw_reaping();
         if plan.faults.change_ring() {

@@ -1,7 +1,8 @@
 //! The read stage of an operation (Dynamo paper, section 4.5). It reads the record from R replicas, checks the others'
 //! digests for a sample of reads, merges records that differ, and repairs stale replicas before or after the reply. At
 //! consistency `available` (section 4.6) it also reads the hints on fallback nodes when too few owners respond. Owners
-//! are always preferred, because a fallback has only the writes that they missed.
+//! are always preferred, because a fallback has only the writes that they missed. For the same reason, fallbacks alone
+//! can show that a key has a value, but not that it has none, what a counter amounts to, or what a delete must remove.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -17,7 +18,7 @@ use crate::{
         Effect, PeerCallResult,
         call::Ask,
         context::{OperationState, Shared, Transition},
-        failure::QuorumFailure,
+        failure::{self, QuorumFailure},
         route::Route,
     },
     crdt::{Kind, update::Update},
@@ -58,7 +59,7 @@ pub(in crate::coordinator) enum Purpose {
         seen_clock: u64,
     },
     /// The read before an undelete, or before an update that removes or replaces entries of a counter, set or map.
-    Update(Box<Write>),
+    Update { write: Box<Write>, needs_owner: bool },
     /// A touch: an atomic read that extends the expiry of the values it finds to `expires`, and then writes them back.
     Touch { expires: u64, rule: ConflictRule, op_id: OpId },
 }
@@ -161,9 +162,19 @@ impl ReadStage {
                     shared.counters.upgrades += 1;
                     self.read.ask(replica, Ask::Whole, state, shared);
                 }
+                let awaited = self.read.records_pending.union(self.confirming);
+                if self.lacks_owner(state)
+                    && awaited.intersection(state.route.established_owners()).is_empty()
+                    && let Some(replica) = self.read.tally.next_hedge()
+                {
+                    self.read.ask(replica, Ask::Whole, state, shared);
+                }
                 Transition::Wait
             }
             Verdict::Lost if state.is_behind() => Transition::Restart,
+            Verdict::Lost if self.lacks_owner(state) && !self.read.failure_reason.is_specific() => {
+                self.fail(failure::no_owner_reached(state), state, shared)
+            }
             Verdict::Lost => self.fail(self.read.failure(state).lost(), state, shared),
         }
     }
@@ -197,17 +208,42 @@ impl ReadStage {
             return Transition::End;
         }
         shared.counters.timeouts += 1;
-        self.fail(self.read.failure(state).timeout(), state, shared)
+        let failure =
+            if self.lacks_owner(state) { failure::no_owner_reached(state) } else { self.read.failure(state).timeout() };
+        self.fail(failure, state, shared)
     }
 
     /// The state of the quorum, after adding as many fallbacks as are needed and available.
     fn verdict(&mut self, state: &mut OperationState, shared: &mut Shared) -> Verdict {
-        loop {
-            let verdict = self.read.tally.verdict();
-            if verdict != Verdict::Lost || !self.add_fallback(state, shared) {
-                return verdict;
-            }
+        while self.read.tally.verdict() == Verdict::Lost && self.add_fallback(state, shared) {}
+        if !self.lacks_owner(state) {
+            return self.read.tally.verdict();
         }
+        let candidates = state.route.established_owners().without(self.read.tally.failed());
+        if candidates.is_empty() { Verdict::Lost } else { Verdict::Pending }
+    }
+
+    /// Whether fallbacks have completed the quorum, but what they hold is no basis for the result.
+    fn lacks_owner(&self, state: &OperationState) -> bool {
+        let has_owner = || !self.read.tally.read().intersection(state.route.established_owners()).is_empty();
+        if self.read.tally.quorums().fallbacks().is_empty() || has_owner() {
+            return false;
+        }
+        let needs_owner = match self.purpose {
+            // What the update writes becomes a sibling of the owners' values.
+            Purpose::Get { rule: ConflictRule::Siblings, .. } if state.operation.consistency.is_for_update => false,
+            Purpose::Get { rule, .. } => {
+                let now = hlc::clock_of(state.now_wall_ms);
+                let has_plain_value =
+                    |it: &Merged| !it.object.has_state() && it.object.present(rule, now).next().is_some();
+                !self.merged.as_ref().is_some_and(has_plain_value) && !bug::is_on(Bug::FallbacksReportAbsence)
+            }
+            Purpose::Delete { .. } | Purpose::Update { needs_owner: true, .. } | Purpose::Touch { .. } => {
+                !bug::is_on(Bug::DeleteWithoutOwner)
+            }
+            Purpose::Update { needs_owner: false, .. } => false,
+        };
+        needs_owner && self.read.tally.verdict() == Verdict::Reached
     }
 
     /// Adds one more fallback, if the consistency allows it and there is one.
@@ -290,7 +326,7 @@ impl ReadStage {
             Purpose::Delete { op_id, seen_clock } => {
                 return Transition::Write(Box::new(self.tombstone(op_id, seen_clock, state)));
             }
-            Purpose::Update(ref write) => {
+            Purpose::Update { ref write, .. } => {
                 let mut write = write.clone();
                 write.fencing.is_caught_up = self.has_read_majority(state);
                 let read = self.merged.take().map(|merged| merged.object);

@@ -74,7 +74,7 @@ proptest! {
                 0..80 => {
                     let numbers = [choice / 64, noise as u8 % 4, (noise >> 8) as u8 % 4];
                     let level = (noise >> 24 & 1 == 0).then_some(Level::Available);
-                    let consistency = Consistency { level, r: numbers[0].into(), w: numbers[1].into(), n: numbers[2] };
+                    let consistency = Consistency { level, r: numbers[0].into(), w: numbers[1].into(), n: numbers[2], is_for_update: numbers[0] == 1 };
                     let hops = (noise >> 16) as u8 % 2;
                     waiting.insert(desk.ask_with_hops(hops, consistency, any_action(choice)));
                 }

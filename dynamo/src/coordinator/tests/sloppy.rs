@@ -4,9 +4,14 @@
 use super::*;
 use crate::{
     bug::{Bug, assert_noticed},
+    crdt::{
+        Kind,
+        update::{Change, Update},
+    },
     custody::Custody,
     hint::HintOperation,
     ident::NodeId,
+    operation::ReadQuorum,
     replica::MintBasis,
 };
 
@@ -352,22 +357,65 @@ fn a_fallback_that_coordinates_reads_its_own_hints_and_those_of_others() {
     assert!(desk.is_done(), "no node is repaired");
 }
 
-#[test]
-fn a_fallback_that_coordinates_deletes_what_hints_show() {
+/// Runs an operation that reaches two fallbacks and no owner. The second one has this hint.
+fn without_owners(consistency: Consistency, action: Action, hint: Option<Object>) -> TestCoordinator {
     let order = fallbacks(&[0, 1, 2]);
     let mut desk = desk_without(order[0], 0..3);
-    desk.delete(Level::Available, Basis::Local);
-    let local = desk.local_read();
-    let other = desk.hint_read_at(order[1]);
+    desk.ask_with_hops(0, consistency, action);
+    let (local, other) = (desk.local_read(), desk.hint_read_at(order[1]));
     desk.answer_local(local, ReplicaReply::Absent);
-    desk.answer(other, ReplicaReply::Record(record_of(&written(2, "eggs"))));
-    let (call, _, write) = desk.local_hint();
-    assert_eq!(write.basis, MintBasis::Context(written(2, "eggs").seen()));
-    desk.commit(call, minted(&overwritten(&written(2, "eggs"), 3, Content::Tombstone), true));
-    let (hint, ..) = desk.hint_at(order[1]);
-    desk.answer(hint, ReplicaReply::Stored);
-    assert_eq!(desk.reply().receipt.stand_ins, 2);
-    assert!(desk.is_done());
+    desk.answer(other, hint.map_or(ReplicaReply::Absent, |object| ReplicaReply::Record(record_of(&object))));
+    desk
+}
+
+const GET: Action = Action::Get { without_values: false };
+
+#[test]
+fn fallbacks_alone_do_not_report_a_key_as_absent() {
+    assert_noticed(Bug::FallbacksReportAbsence, || {
+        for hint in [None, Some(overwritten(&written(2, "eggs"), 3, Content::Tombstone))] {
+            let failure = without_owners(at(Level::Available), GET, hint).failure();
+            assert_eq!((failure.code, failure.retryable), (ErrorCode::Unavailable, true));
+            assert!(failure.message.contains("none of the key's owners"), "{failure:?}");
+        }
+    });
+}
+
+#[test]
+fn the_read_of_an_update_needs_no_owner() {
+    let consistency = Consistency { is_for_update: true, ..at(Level::Available) };
+    let reply = without_owners(consistency, GET, None).reply();
+    assert!(matches!(reply.outcome, Outcome::NotFound { .. }) && reply.receipt.stand_ins == 2, "{reply:?}");
+}
+
+#[test]
+fn a_delete_or_removal_that_reaches_no_owner_fails_and_a_put_into_a_map_does_not() {
+    fn update(kind: Kind, change: Change) -> Action {
+        Action::update(Update { kind, changes: [change].into() }.encode(), 0)
+    }
+    assert_noticed(Bug::DeleteWithoutOwner, || {
+        let delete = Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 };
+        for action in [&delete, &update(Kind::Set, Change::Remove("a".into())), &update(Kind::Map, Change::Clear)] {
+            let failure = without_owners(at(Level::Available), action.clone(), Some(written(2, "eggs"))).failure();
+            assert_eq!((failure.code, failure.maybe_applied), (ErrorCode::Unavailable, false));
+        }
+    });
+    let put = update(Kind::Map, Change::Put("a".into(), "1".into()));
+    let (_, _, write) = without_owners(at(Level::Available), put, None).local_hint();
+    assert!(write.update.is_some());
+}
+
+#[test]
+fn a_read_that_fallbacks_have_answered_waits_for_a_slow_owner() {
+    let order = fallbacks(&[0, 1]);
+    let mut desk = desk_without(order[0], 0..2);
+    desk.ask_with_hops(1, Consistency { r: ReadQuorum::Count(1), ..at(Level::Available) }, GET);
+    let (local, _) = (desk.local_read(), desk.digest_at(2));
+    desk.answer_local(local, ReplicaReply::Absent);
+    let owner = desk.read_at(2);
+    assert!(!desk.has_reply());
+    desk.answer(owner, ReplicaReply::Record(record_of(&written(1, "milk"))));
+    assert_eq!(values(&desk.reply().outcome), ["milk"]);
 }
 
 #[test]

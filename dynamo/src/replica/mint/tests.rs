@@ -14,11 +14,11 @@ use crate::{
     },
     hlc,
     ident::OpId,
-    operation::{Address, value_hash},
+    operation::{Address, ErrorCode, Failure, inherited_expiry, value_hash},
     record,
-    replica::{Actors, Nonce, UpdateTerms, WriteFencing, update},
+    replica::{Actors, Condition, Nonce, UpdateTerms, WriteFencing, update},
     token::{self, LISTED_PINS_MAX, TokenKey, Undelete},
-    version::{Content, Dot, Object},
+    version::{Content, Dot, Object, guard::Memory},
 };
 
 const HISTORIES: u64 = 2_000;
@@ -262,4 +262,58 @@ fn the_last_undelete_spends_the_pin_of_the_delete_but_not_those_of_its_siblings(
     let mut pins = stored.guard.unwrap().pins;
     pins.sort_by_key(|pin| pin.clock);
     assert_eq!(pins.iter().map(|pin| pin.is_spent).collect::<Vec<_>>(), [true, false, false, false]);
+}
+
+/// Mints on one replica, whose record remembers two overwritten operations.
+fn mint_on(object: &mut Object, actors: &mut Actors, write: Write) -> Result<(), Failure> {
+    let limits = Limits { value_bytes_max: 100, siblings_max: 10, memory: Memory { spent_max: 2, ..Memory::DEFAULT } };
+    let minter = Minter { actors, partition: (0, 0), writer: None, floor: 0 };
+    if let MintOutcome::New { object: new, .. } =
+        mint_plain(minter, &limits, (Bytes::new(), object.clone()), &address(), write)?
+    {
+        *object = new;
+    }
+    Ok(())
+}
+
+fn conditional(write: Write, retried_since: Option<u64>) -> Write {
+    Write { fencing: WriteFencing { condition: Some(Condition { retried_since }), ..write.fencing.clone() }, ..write }
+}
+
+#[test]
+fn the_write_of_an_update_conflicts_with_a_version_that_it_has_not_read() {
+    assert_noticed(Bug::UpdateIgnoresUnseenVersion, || {
+        let (mut object, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+        let [first, second] = [1, 2].map(|operation| conditional(write(operation, context_of(&object), 10), None));
+        mint_on(&mut object, &mut actors, first.clone()).unwrap();
+        let conflict = mint_on(&mut object, &mut actors, second).unwrap_err();
+        assert_eq!((conflict.code, conflict.maybe_applied), (ErrorCode::Conflict, false));
+        let third = conditional(write(3, context_of(&object), 10), None);
+        mint_on(&mut object, &mut actors, third).unwrap();
+        mint_on(&mut object, &mut actors, first).expect("a retry is recognized");
+        assert_eq!(operations(&object), [3].into());
+    });
+}
+
+#[test]
+fn a_retried_update_that_the_record_may_have_forgotten_is_in_doubt() {
+    let (mut object, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+    let retry = conditional(write(100, context_of(&object), 50), Some(hlc::clock_of(25)));
+    let mut doubts = Vec::new();
+    for operation in 1..=4 {
+        mint_on(&mut object, &mut actors, write(operation, MintBasis::Local, 10 * operation)).unwrap();
+        doubts.push(mint_on(&mut object, &mut actors, retry.clone()).unwrap_err().maybe_applied);
+    }
+    assert_eq!(doubts, [false, false, false, true]);
+}
+
+#[test]
+fn an_update_that_inherits_an_expiry_keeps_a_touch() {
+    let (mut object, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+    let (read, touched) = (hlc::clock_of(100), hlc::clock_of(200));
+    mint_on(&mut object, &mut actors, Write { expires: read, ..write(1, MintBasis::Local, 10) }).unwrap();
+    let update = conditional(Write { expires: inherited_expiry(read), ..write(2, context_of(&object), 20) }, None);
+    assert!(object.touch(hlc::clock_of(15), touched));
+    mint_on(&mut object, &mut actors, update).unwrap();
+    assert_eq!(object.versions[0].expires, touched);
 }

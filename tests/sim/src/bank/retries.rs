@@ -27,6 +27,14 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         }
         Bug::CallsOvertake => (plan.has_pipelines, plan.strong.old_clients) = (true, 0),
         Bug::RetrySetsNoFence | Bug::RetryNotPinned => {}
+        Bug::UpdateIgnoresUnseenVersion => (plan.has_updates, plan.mix.over) = (true, 40),
+        // Some clients must reach two nodes, but no owner.
+        Bug::FallbacksReportAbsence | Bug::DeleteWithoutOwner => {
+            plan = Plan { nodes: 7, founders: 7, replicas: 2, keys: 8, faults: Faults::NONE, ..Plan::new(seed) };
+            (plan.levels.available, plan.mix.delete) = (400, 20);
+            plan.faults.set(Fault::Isolate, 1_000);
+            plan.faults.set(Fault::Crash, 1_000);
+        }
         // Attempts must time out at the client, but still arrive before the time limit that they carry.
         Bug::EarlierAttemptAcknowledged => {
             (plan.faults, plan.keys, plan.timeout_ms, plan.think_ms) = (Faults::NONE, 1, 600, 60);

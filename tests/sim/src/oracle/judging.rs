@@ -238,6 +238,9 @@ impl Oracle {
         // A fallback answers from its hints, even if it still has records as a former owner.
         let answered = answered - &fallbacks;
         let Some(known) = self.open(key, context) else { return };
+        if answered.is_empty() {
+            self.check_read_without_owner(key, request, &known, count);
+        }
         let is_forsaken = self.keys[key].ownership.forsakes(view, &self.losses.all(), &answered);
         self.judge_coverage(key, request, (&answered, is_forsaken), demand, &known);
         let expected = self.expected(key, &known);

@@ -86,6 +86,8 @@ impl Oracle {
             status: WriteStatus::Open,
             acknowledged: false,
             new_write_from_ms: None,
+            settled: self.settled(key),
+            expects_no_change: operation.expects_no_change(),
         });
         op
     }
@@ -167,6 +169,8 @@ impl Oracle {
         let before = known;
         self.check_late_retry(op, minter, write);
         let mut removes = self.removes(op, key, write, &before);
+        self.check_removal(op, write, &before);
+        self.check_condition(op, write, &before, &removes);
         if let (Entitled::Context(_), Some(states)) = (&self.ops[op].entitled, &self.keys[key].states) {
             // A touch outdates no context, although that of a counter, set or map has its own dot.
             let left = self.object(key, &minted.record).unwrap_or_default().versions;

@@ -141,7 +141,8 @@ impl World {
                 break;
             }
             self.begun += 1;
-            let (operation, is_forged) = self.draw(client);
+            let (mut operation, is_forged) = self.draw(client);
+            operation.consistency.is_for_update = self.plan.has_updates && self.is_step_of_update(&operation);
             self.submit_operation(client, operation, is_forged, self.plan.timeout_ms);
         }
         if self.plan.strong.overlaps && self.has_active_faults && self.begun < self.plan.operations {
@@ -194,6 +195,19 @@ impl World {
             Pending { operation: operation.clone(), began_us: self.now_us, deadline_us, is_forged, began },
         );
         token
+    }
+
+    /// Selects some gets and writes with a context, on plain keys. A repeated write gets the same answer.
+    fn is_step_of_update(&self, operation: &Operation) -> bool {
+        let is_selected = match &operation.action {
+            Action::Get { .. } => self.begun.is_multiple_of(2),
+            Action::Put { basis: Basis::Context(_), op_id, .. }
+            | Action::Delete { basis: Basis::Context(_), op_id, .. } => {
+                op_id.sequence % 3 > 0 && !is_expire(&operation.action)
+            }
+            _ => false,
+        };
+        is_selected && self.oracle.kind(self.oracle.number(&operation.address.store_key)).is_none()
     }
 
     fn draw(&mut self, client: usize) -> (Operation, bool) {
@@ -291,7 +305,7 @@ impl World {
                 if (level, n) == (Level::Quorum, 0) && r == w {
                     return Consistency::ATOMIC;
                 }
-                Consistency { level: Some(level), r: r.into(), w: w.into(), n: n as u8 }
+                Consistency { level: Some(level), r: r.into(), w: w.into(), n: n as u8, is_for_update: false }
             }
         }
     }

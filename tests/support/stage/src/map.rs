@@ -35,6 +35,11 @@ impl Map {
     pub fn execute(&self, operation: &Operation) -> Reply {
         let mut state = self.0.lock().unwrap();
         let outcome = match &operation.action {
+            Action::Put { basis, op_id, .. } | Action::Delete { basis, op_id, .. }
+                if operation.expects_no_change() && state.has_changed(&operation.address, basis, *op_id) =>
+            {
+                Outcome::Failed(Failure::new(ErrorCode::Conflict, "the key has changed; nothing was written"))
+            }
             Action::Get { without_values } => state.get(&operation.address, *without_values),
             Action::Put { value, basis, op_id, .. } => {
                 state.write(&operation.address, Some(value.clone()), basis, *op_id)
@@ -76,6 +81,11 @@ impl State {
             })
             .collect();
         if siblings.is_empty() { Outcome::NotFound { context } } else { Outcome::Found { siblings, context } }
+    }
+
+    fn has_changed(&self, address: &Address, basis: &Basis, op_id: OpId) -> bool {
+        let Some((_, versions)) = self.keys.get(&address.store_key) else { return false };
+        *basis != Basis::Context(context(versions)) && versions.iter().all(|version| version.op_id != op_id)
     }
 
     fn write(&mut self, address: &Address, value: Option<Bytes>, basis: &Basis, op_id: OpId) -> Outcome {

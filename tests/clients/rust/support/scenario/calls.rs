@@ -174,9 +174,10 @@ impl Scenario<'_> {
     }
 
     async fn write(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "value", "context", "ttl_ms", "expires_at_ms", "add"])?;
+        self.check_call(step, &["key", "value", "context", "ttl_ms", "expires_at_ms", "add", "action"])?;
         let key = bytes(&step["key"])?;
         let context = step["context"].as_str().map(|name| self.context(name)).transpose()?;
+        let mut values = None;
         let stored = match name {
             "put" => {
                 let mut put = with_options!(bucket.put(key, bytes(&step["value"])?), step, w);
@@ -199,14 +200,27 @@ impl Scenario<'_> {
                 }
             }
             _ => {
-                let added = step["add"].as_str().ok_or("add is a text")?;
-                self.with_defaults(bucket, step)?.update(key, |values| union(values, added)).await
+                let merge = |values: &[quorate::Bytes]| match (step["add"].as_str(), step["action"].as_str()) {
+                    (Some(added), _) => quorate::Merged::Value(union(values, added).into()),
+                    (None, Some("delete")) => quorate::Merged::Delete,
+                    (None, _) => quorate::Merged::Unchanged,
+                };
+                let updated = self.with_defaults(bucket, step)?.update_with(key, merge).await;
+                values = updated
+                    .as_ref()
+                    .ok()
+                    .map(|it| it.values.iter().map(|value| super::pattern::show(value)).collect::<Value>());
+                updated.map(|it| it.stored)
             }
         };
         if let Ok(stored) = &stored {
             self.save(step, stored.context.as_ref())?;
         }
-        Ok(stored.map(|stored| results::stored(&stored, &client.ring())))
+        let mut result = stored.map(|stored| results::stored(&stored, &client.ring()));
+        if let (Ok(result), Some(values)) = (&mut result, values) {
+            result["values"] = values;
+        }
+        Ok(result)
     }
 
     async fn change(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {

@@ -1,0 +1,36 @@
+//! The condition on the write of a read-modify-write (`update`): the coordinator's replica refuses it if it holds a
+//! version that the client has not read. The client then reads again, so no update overwrites or hides another.
+//!
+//! This is not consensus. It orders the updates that one node coordinates, and those of two nodes become siblings.
+
+use super::{MintBasis, Write};
+use crate::{
+    bug::{self, Bug},
+    hlc,
+    operation::{ErrorCode, Failure, inherited_expiry},
+    version::{Object, SPENT_MAX, Version, guard::Memory},
+};
+
+/// Checks the condition of a write that the replica does not recognize as a retry, if it has one.
+pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Result<(), Failure> {
+    let (Some(condition), MintBasis::Context(seen)) = (write.fencing.condition, &write.basis) else { return Ok(()) };
+    let is_unseen = |version: &Version| !seen.context.covers(object.change_dot(version));
+    if object.versions.iter().any(is_unseen) && !bug::is_on(Bug::UpdateIgnoresUnseenVersion) {
+        let message = "another client has written the key since this update read it; nothing was written. Try again";
+        let conflict = Failure::new(ErrorCode::Conflict, message);
+        let is_certain = condition.retried_since.is_none_or(|since| remembers(object, since, memory));
+        return Err(if is_certain { conflict } else { conflict.after_another() });
+    }
+    // A touch adds no version, so it may have moved the expiry that the write inherits.
+    if write.expires != 0 && write.expires == inherited_expiry(write.expires) {
+        let present = object.present(write.rule, hlc::clock_of(write.wall_ms));
+        write.expires = present.map(|version| version.expires).fold(write.expires, u64::max);
+    }
+    Ok(())
+}
+
+/// Whether the object still lists every operation that was overwritten after this clock. The oldest are dropped first.
+fn remembers(object: &Object, since: u64, memory: Memory) -> bool {
+    let is_complete = object.spent.len() < SPENT_MAX.min(memory.spent_max);
+    since != 0 && (is_complete || object.spent.last().is_some_and(|oldest| oldest.clock < since))
+}
