@@ -109,6 +109,7 @@ def test_clear_spares_what_the_application_writes_later(url: str, db: quorate.Cl
 def test_eviction_spares_what_the_application_writes_later(url: str, db: quorate.Client, open_cache: Any) -> None:
     cache, pages = open_cache(url, max_bytes=200_000), [f"page{number}" for number in range(100)]
     cache.set("first", "html")
+    assert db.empty_bucket(db.name) == 1
     db.put_many(ORDERS)
     db.put("cart", "tea", ttl=3600)
     db.group("cart").put("tea", "2")
@@ -118,6 +119,8 @@ def test_eviction_spares_what_the_application_writes_later(url: str, db: quorate
     assert (orders(db), db.get_value("cart"), db.group("cart").get_value("tea")) == (ORDERS, b"tea", b"2")
     with pytest.raises(quorate.ConflictError, match="a cache has claimed"):
         use_flask_sessions(url)
+    db.drop_bucket(db.name)
+    use_flask_sessions(url)
 
 
 def test_a_cache_adopts_the_entries_of_an_earlier_release(url: str, db: quorate.Client) -> None:

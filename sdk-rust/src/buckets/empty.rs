@@ -9,6 +9,7 @@ use dynamo::{
     ident::StoreKey,
     layout::{BucketProperties, ConflictRule, Level, NodeIndex},
     range_read::Required,
+    reap::CLAIM_KEY,
 };
 use futures_util::TryStreamExt;
 use schema::{
@@ -18,7 +19,7 @@ use schema::{
 use tokio::time::sleep;
 
 use super::{
-    NODE_TIMEOUT_MIN, Survey, check_name, options, overlapping_level,
+    NODE_TIMEOUT_MIN, Survey, WhenFull, check_name, list_options, options, overlapping_level,
     partition_scan::{Concurrency, PartitionScan},
     properties::{Keys, await_regions, commit_properties},
     retrying, timeout,
@@ -62,7 +63,9 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     if is_lww && !covers_losers {
         delete_losers(client, name, level).await.map_err(Error::with_something_applied)?;
     }
-    options::reset(client, name).await.map_err(|error| error.in_context(&format!("{name} was only emptied")))?;
+    let only_emptied = |error: Error| error.in_context(&format!("{name} was only emptied"));
+    delete_claim(client, name, level).await.map_err(only_emptied)?;
+    options::reset(client, name).await.map_err(only_emptied)?;
     let usual = |before: BucketProperties| {
         // A strong bucket stays strong, because its tombstones hold Paxos state that no other conflict rule can use.
         let conflict_rule = match before.conflict_rule {
@@ -74,6 +77,16 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     let reset = change_properties(client, name, usual).await;
     reset.map_err(|error| error.in_context(&format!("{name} was emptied, but resetting its properties failed")))?;
     Ok(deleted)
+}
+
+/// Nodes keep the claim of a bucket that evicts when they empty it.
+async fn delete_claim(client: &Client, name: &str, level: Level) -> Result<(), Error> {
+    let evicts = list_options(client, false).await?.get(name).is_some_and(|it| it.when_full == WhenFull::Evict);
+    let bucket = client.bucket(name).level(level);
+    if evicts && bucket.exists(CLAIM_KEY).await? {
+        bucket.delete(CLAIM_KEY).await?;
+    }
+    Ok(())
 }
 
 /// Deletes the keys that nodes before version 0.3 skip: those that a read does not find, but that may still hold a

@@ -21,6 +21,7 @@ use dynamo::{
     ident::{StoreKey, is_bucket_name},
     layout::bucket_of,
     operation::{ErrorCode, Failure, Operation},
+    reap::CLAIM_KEY,
     record::{self, Record},
 };
 use schema::bucket_report::{Cursor, DropKeys, DropPage, DropRequest, Usage, UsagePage, UsageRequest};
@@ -121,7 +122,8 @@ impl BucketPages {
         self.check(Role::Read, &bucket)?;
         self.check(Role::Write, &bucket)?;
         // Checked for every page, so that it also stops a deletion in progress.
-        if self.driver.node.access.snapshot().table.bucket_storage(&bucket).is_protected {
+        let storage = self.driver.node.access.snapshot().table.bucket_storage(&bucket);
+        if storage.is_protected {
             let message = format!(
                 "bucket {bucket} has deletion protection; nothing was done. Its owner can turn that off: quorate bucket \
                  set {bucket} --deletion-protection off"
@@ -140,7 +142,10 @@ impl BucketPages {
         let deletion = Deletion::new(&layout, &bucket, needs_all, is_each_quorum);
         let scanned = Some(bucket.clone());
         let list = move |deletes: &mut Vec<Result<Operation, Failure>>, _: u32, record: Record, _: &Bytes| {
-            deletes.extend(deletion.select(&bucket, &record, now).map(Ok));
+            // Without its claim, the bucket would evict whatever the application writes next.
+            if !(storage.evicts && record.key == CLAIM_KEY) {
+                deletes.extend(deletion.select(&bucket, &record, now).map(Ok));
+            }
             continue_if(deletes.len() < PAGE_DELETES_MAX)
         };
         let (deletes, next) = self.read_page(scanned, &cursor, list).await?;

@@ -13,8 +13,8 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(after_help = "A Django, Flask or Keyv cache claims its bucket on first use, and refuses one that holds \
     data which it does not recognize as a cache's. This command skips that check. The cache still clears and evicts \
-    only keys with its own prefix and format, and session stores then refuse the bucket. Emptying or dropping the \
-    bucket removes the claim.
+    only keys with its own prefix and format, and session stores then refuse the bucket. Dropping the bucket removes \
+    the claim.
 
 Example:
   quorate bucket claim pages")]
