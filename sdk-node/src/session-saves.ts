@@ -23,7 +23,8 @@ function winner(loaded: Fields, stored: Fields, own: Fields): Fields {
   }
   // Showing flash messages removes their field, which must not discard a concurrent login.
   const names = Object.keys(loaded).filter((name) => name !== 'flash' && !Array.isArray(loaded[name]));
-  const revokes = (save: Fields, name: string): boolean => !(name in save) || (isSet(loaded[name]) && !isSet(save[name]));
+  const revokes = (save: Fields, name: string): boolean =>
+    !(name in save) || (isSet(loaded[name]) && !isSet(save[name]));
   const revoked = names.filter((name) => changed.some((save) => revokes(save, name)));
   const complete = changed.filter((save) => revoked.every((name) => revokes(save, name)));
   const replaces = (save: Fields): boolean =>

@@ -12,6 +12,9 @@ from cluster import Cluster
 from django.conf import settings
 from django.test import override_settings
 from flask_session.base import ServerSideSession
+from starlette.requests import HTTPConnection
+from starsessions import JsonSerializer
+from starsessions.session import SessionHandler
 
 import quorate.cachelib
 import quorate.django.sessions
@@ -242,6 +245,29 @@ def test_the_changes_of_one_user_merge(bucket, race):
             assert race(bucket, loaded, saves) == changed | {"seen": 1}, saves
     one, other = {"user_id": 1, "username": "ann"}, {"user_id": 1, "customer_id": 7}
     assert race(bucket, {"user_id": 1}, [one, other]) == one | other
+
+
+def test_a_starlette_logout_holds_against_a_request_that_loads_in_another_task(bucket):
+    store = quorate.starlette.SessionStore(bucket[0], conflict_rule=bucket[1])
+
+    async def load(session_id):
+        handler = SessionHandler(HTTPConnection({"type": "http"}), session_id, store, JsonSerializer(), 600)
+        await asyncio.create_task(handler.load())
+        return handler, handler.connection.session
+
+    async def run():
+        login, session = await load("chosen-by-the-browser")
+        session.update(account=1, lang="en")
+        key = await login.save(600)
+        assert key != "chosen-by-the-browser"
+        (slow, stale), (logout, session) = await load(key), await load(key)
+        del session["account"]
+        await logout.save(600)
+        stale["cart"] = 1
+        await slow.save(600)
+        return (await load(key))[1]
+
+    assert asyncio.run(run()) == {"lang": "en"}
 
 
 def test_a_discarded_save_returns_false(bucket):

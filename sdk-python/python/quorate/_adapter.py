@@ -1,4 +1,4 @@
-"""What the framework adapters share: a bucket that is created and claimed on first use, and the format of keys and values.
+"""What the framework adapters share: a bucket that is claimed on first use, and the format of keys and values.
 
 It imports no framework.
 """
@@ -242,7 +242,8 @@ class Storage:
             return
         size = None if cache.max_bytes is None else str(cache.max_bytes)
         for reason in calls.claim_bucket(self.rule, cache.format, stored_prefix(cache.prefix), size, cache.when_full):
-            _log.warning("the cache %s ignores max_bytes and when_full until it restarts: %s", self._name, reason.decode())
+            message = "the cache %s ignores max_bytes and when_full until it restarts: %s"
+            _log.warning(message, self._name, reason.decode())
 
     def _increment(self, key: bytes, delta: int, ttl: float | None) -> int:
         ttl = self._ttl(b"0", ttl)

@@ -171,8 +171,8 @@ class SessionCache(Cache):
     which in an ordinary cache undoes a concurrent logout. For the same reason, a `set` after a `get` never restores a
     field that another request has removed meanwhile.
 
-    Of concurrent saves, one wins whole. With `identity_fields`, the fields that say who is logged in, the changes of one
-    user are merged instead.
+    Of concurrent saves, one wins whole. With `identity_fields`, the fields that say who is logged in, the changes of
+    one user are merged instead.
     """
 
     _default_bucket = "flask-sessions"

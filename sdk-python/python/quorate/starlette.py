@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from datetime import timedelta
 from types import FrameType
 from typing import cast
+from weakref import WeakKeyDictionary
 
 import starsessions
 
@@ -43,6 +44,9 @@ _METADATA = "__metadata__"
 
 _loaded: ContextVar[tuple[str, bytes] | None] = ContextVar("quorate.starlette.loaded", default=None)
 """The ID and the data that the current request has read. starsessions does not pass them on to `write`."""
+
+_loaded_by_handler: WeakKeyDictionary[object, tuple[str, bytes] | None] = WeakKeyDictionary()
+"""The same, for a request that reads in another task than it writes, as it does behind `@app.middleware`."""
 
 
 class SessionStore(starsessions.SessionStore):
@@ -81,7 +85,8 @@ class SessionStore(starsessions.SessionStore):
         self._serializer, self._has_warned = serializer, False
 
     async def read(self, session_id: str, lifetime: int) -> bytes:
-        serializer = self._serializer or _serializer_of_caller(inspect.currentframe())
+        handler = _calling_handler(inspect.currentframe())
+        serializer: starsessions.Serializer | None = self._serializer or getattr(handler, "serializer", None)
         found = await (await self._bucket()).get(_key(session_id))
         data = b"" if found is None else found.value
         if data and serializer and self._decoder(data, lambda it: _check_session(serializer.deserialize(it))) is MISS:
@@ -90,12 +95,14 @@ class SessionStore(starsessions.SessionStore):
             self._has_warned = True
             message = "cannot check the sessions in the bucket %s; pass serializer= to make undecodable ones misses"
             logging.getLogger("quorate.cache").warning(message, self._name)
-        _loaded.set((session_id, data))
+        _remember(handler, (session_id, data))
         return data
 
     async def write(self, session_id: str, data: bytes, lifetime: int, ttl: int) -> str:
         """Saves a session and returns its ID. If it was removed meanwhile, returns a new ID without the old fields."""
-        loaded = last[1] if (last := _loaded.get()) and last[0] == session_id else None
+        handler = _calling_handler(inspect.currentframe())
+        last = _loaded.get() if handler is None else _loaded_by_handler.get(handler, _loaded.get())
+        loaded = last[1] if last and last[0] == session_id else None
         if loaded == b"":
             # The request began without data, so this is a new session, and must not have an ID that the browser chose.
             session_id = starsessions.generate_session_id()
@@ -106,7 +113,7 @@ class SessionStore(starsessions.SessionStore):
                 _key(session_id), lambda stored: _merge(self._merger, loaded, data, stored), ttl=seconds
             )
             if loaded:
-                _loaded.set((session_id, data))
+                _remember(handler, (session_id, data))
         except LoggedOut:
             # starsessions also removes a session whose last flash message was shown. That must not discard a login.
             session_id, before = starsessions.generate_session_id(), _fields(loaded)
@@ -116,7 +123,7 @@ class SessionStore(starsessions.SessionStore):
             else:
                 await bucket.put(_key(session_id), LOGGED_OUT, ttl=LOGGED_OUT_SECONDS)
             # The request still has the old fields, and may save again under the new ID.
-            _loaded.set((session_id, loaded) if loaded else None)
+            _remember(handler, (session_id, loaded) if loaded else None)
         return session_id
 
     async def remove(self, session_id: str) -> None:
@@ -134,12 +141,18 @@ class SessionStore(starsessions.SessionStore):
         return self._db.bucket(self._name, level=level_for(self._db, self._rule), resolver=latest)
 
 
-def _serializer_of_caller(frame: FrameType | None) -> starsessions.Serializer | None:
-    """starsessions does not pass on its serializer. A wrapper may transform the data, so only a direct call counts."""
+def _calling_handler(frame: FrameType | None) -> object | None:
+    """The request's `SessionHandler`. A wrapper may transform the data, so only a direct call counts."""
     caller = frame.f_back if frame else None
     if caller is None or caller.f_globals.get("__name__") != "starsessions.session":
         return None
-    return getattr(caller.f_locals.get("self"), "serializer", None)
+    return caller.f_locals.get("self")
+
+
+def _remember(handler: object | None, loaded: tuple[str, bytes] | None) -> None:
+    _loaded.set(loaded)
+    if handler is not None:
+        _loaded_by_handler[handler] = loaded
 
 
 def _check_session(value: object) -> None:

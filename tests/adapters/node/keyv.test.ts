@@ -2,7 +2,7 @@
 
 import Keyv5 from 'keyv';
 import Keyv6 from 'keyv6';
-import { Client, ClientClosedError, ConflictError, Context, QuorateError } from 'quorate';
+import { Client, ClientClosedError, ConflictError, Context } from 'quorate';
 import { KeyvQuorate } from 'quorate/keyv';
 import { afterAll, describe, expect, inject, it, onTestFinished, vi } from 'vitest';
 

@@ -26,9 +26,9 @@ class Cache(BaseCache):
     """Keeps pickled values in the bucket in the URL's path, or in `django-cache`.
 
     Without `LOCATION`, it uses the cluster of `quorate.from_env`. With `max_bytes` in `OPTIONS`, the bucket evicts
-    entries at that size per node, unless `when_full` is `reject`. A `set` that does not fit is skipped and logged,
-    unless the old entry stays or the option `strict_writes` is set.
-    `add`, `incr` and `decr` are never skipped, and are atomic only if the option `conflict_rule` is `strong`, the default.
+    entries at that size per node, unless `when_full` is `reject`. A `set` that does not fit is skipped and
+    logged, unless the old entry stays or the option `strict_writes` is set. `add`, `incr` and `decr` are never skipped,
+    and are atomic only if the option `conflict_rule` is `strong`, the default.
     """
 
     def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
