@@ -392,6 +392,8 @@ bugs! {
     RemoveWithoutRead,
     /// An update overwrites what has expired by its coordinator's clock alone.
     UpdateTrustsOwnClock,
+    /// The later expiry of a counter, set or map wins even if its replica has only missed a change of the TTL.
+    OutdatedTtlWins,
     /// A node sends an update again, as a first attempt, after forwarding it with an unknown outcome.
     NodeResendsUpdate,
     /// A touch writes a new version, which survives a concurrent delete.

@@ -23,6 +23,7 @@ use crate::{
 
 mod attempts;
 pub mod codec;
+mod expiry;
 mod overwrite;
 pub mod retention;
 pub mod siblings;

@@ -270,11 +270,13 @@ impl Object {
 
     /// Moves the expiry of the values that have not expired at `now` to `expires`, where that is later. Returns whether
     /// any has changed. No version is minted, so whatever covers a value still removes it, and a merge keeps the later
-    /// expiry.
+    /// expiry. Updates of a counter, set or map are left alone: a concurrent one may have overridden their expiry.
     pub(crate) fn touch(&mut self, now: u64, expires: u64) -> bool {
+        let extends_updates = self.register.is_some() || bug::is_on(Bug::TouchKeepsStateDot);
         let is_due = |version: &&mut Version| {
             let is_live = !version.is_expired(now) || bug::is_on(Bug::TouchRevivesExpired);
-            version.content.bytes().is_some() && is_live && (EXPIRES_EMPTIED + 1..expires).contains(&version.expires)
+            let is_plain = version.content.bytes().is_some() && (version.competes() || extends_updates);
+            is_plain && is_live && (EXPIRES_EMPTIED + 1..expires).contains(&version.expires)
         };
         self.versions.iter_mut().filter(is_due).map(|version| version.expires = expires).count() > 0
     }

@@ -3,25 +3,27 @@
 //!
 //! A TTL applies to the whole key. An expired version is still merged if a live version's state was created before it
 //! expired, or shares a writer with it, because a concurrent update has then extended the key's TTL. Otherwise it
-//! belongs to an earlier incarnation of the key, and is ignored.
+//! belongs to an earlier incarnation of the key, and is ignored. An outdated TTL extends nothing ([`super::expiry`]).
 //!
 //! A version whose state is empty is stored as expired ([`Version::is_emptied`]), so that reads and garbage collection
 //! treat it like a tombstone. It is always merged, because it records what was removed.
 
 use alloc::vec::Vec;
-use core::cmp::Reverse;
+use core::{cmp::Reverse, mem};
 
 use bytes::Bytes;
 
 use super::{
-    State,
+    Kind, State,
     codec::for_clients,
+    expiry::{Expiry, Lifetime},
     retention::Retained,
     update::{Applied, Attempt, Change, Update},
     wrong_kind,
 };
 use crate::{
     bug::{self, Bug},
+    hlc::clock_of,
     ident::OpId,
     layout::ConflictRule,
     operation::{Failure, Sibling, value_hash},
@@ -32,12 +34,16 @@ use crate::{
 /// written concurrently.
 const EXPIRED_KEPT: usize = 3;
 
+/// How long an expired version whose TTL was shortened is kept at least. It tells the expired content from the rest in
+/// the versions of a node that is cut off meanwhile. Every update replicates it for that long.
+const SHORTENED_KEPT_MS: u64 = 3_600_000;
+
 /// The joined CRDT state of a key at a given time.
 #[derive(Debug, Default)]
 pub struct JoinedState {
     pub state: State,
-    /// The latest expiry of its live versions, with 0 for never; `None` without a live version.
-    pub expires: Option<u64>,
+    /// The latest expiry of its live versions; `None` without a live version.
+    expiry: Option<Expiry>,
     /// The highest clock of its versions.
     pub clock: u64,
     /// The earliest birth of its live versions. A loaded state has none.
@@ -45,9 +51,21 @@ pub struct JoinedState {
     /// Whether the key also has a live value that is not a CRDT state.
     has_plain: bool,
     /// The versions of earlier incarnations.
-    expired: Vec<(Version, State)>,
+    expired: Vec<Part>,
+    /// The [`Lifetime::ending`]s that any of the key's versions remembers.
+    endings: Vec<Lifetime>,
     /// The dots of its versions, or of those that they repeat.
     origins: Vec<Dot>,
+}
+
+/// One version of a counter, set or map.
+#[derive(Debug)]
+struct Part {
+    version: Version,
+    state: State,
+    lifetime: Lifetime,
+    /// The version's own expiry, or the one that overrides it.
+    expiry: Expiry,
 }
 
 /// The new version of a key after an update.
@@ -88,17 +106,21 @@ impl Object {
     }
 
     /// Whether the object has unexpired values although a read finds none: either they lost to a dead write, or they
-    /// are CRDT states whose join is empty.
+    /// are CRDT states whose join is empty or has expired.
     pub fn is_hidden(&self, rule: ConflictRule, now: u64) -> bool {
         self.live().any(|version| !version.is_expired(now)) && self.siblings(rule, now).is_empty()
     }
 
     /// Makes every version of a hidden object dead, so that none can show once another is gone. Each state becomes the
-    /// empty join, because a merge with the original object may restore any of the others.
+    /// empty join, because a merge with the original object may restore any of the others. One whose TTL was overridden
+    /// gets the expiry that applied to it.
     pub fn collapse(&mut self, now: u64) {
         let joined = JoinedState::of(self, now);
         let emptied = (!joined.is_live()).then(|| Updated::new(&joined.state, EXPIRES_EMPTIED).content);
         self.versions.retain_mut(|version| {
+            if let Some(part) = joined.expired.iter().find(|part| part.version.dot == version.dot) {
+                version.expires = part.expiry.expires();
+            }
             if let Some(emptied) = emptied.as_ref().filter(|_| version.is_state() && !version.is_expired(now)) {
                 (version.content, version.expires) = (emptied.clone(), EXPIRES_EMPTIED);
             }
@@ -123,7 +145,8 @@ impl Object {
             return Some(winner.clone());
         }
         let joined = JoinedState::of(self, last.clock.min(last_live).max(EXPIRES_EMPTIED));
-        let Updated { content, expires, .. } = Updated::new(&joined.state, joined.expires.unwrap_or(EXPIRES_EMPTIED));
+        let expires = joined.expiry.map_or(EXPIRES_EMPTIED, Expiry::expires);
+        let Updated { content, expires, .. } = Updated::new(&joined.state, expires);
         let dot = Dot { actor: Actor((value_hash(content.bytes()?) as u64 ^ expires) | 1), seq: 1 };
         let is_new = content != last.content && !joined.state.seen.is_empty();
         is_new.then_some(Version { dot, op_id: OpId::NONE, clock: last.clock.saturating_add(1), expires, content })
@@ -145,30 +168,45 @@ impl Updated {
 
 impl JoinedState {
     pub fn of(object: &Object, now: u64) -> Self {
-        let mut joined = Self::default();
+        let (mut joined, mut parts) = (Self::default(), Vec::new());
         for version in object.live() {
-            let is_live = !version.is_expired(now);
             match version.content.bytes().and_then(State::decode) {
-                None => joined.has_plain |= is_live,
-                Some(state) if is_live || version.is_emptied() => joined.add(version, state, is_live),
-                Some(state) => joined.expired.push((version.clone(), state)),
+                None => joined.has_plain |= !version.is_expired(now),
+                Some(state) => parts.push(Part::new(version, state)),
             }
         }
-        if let Some(since) = joined.live_since {
-            let overlapping: Vec<_> = joined.expired.extract_if(.., |(version, _)| since < version.expires).collect();
-            overlapping.into_iter().for_each(|(version, state)| joined.add(&version, state, false));
+        joined.endings = parts.iter().flat_map(|part| part.state.endings()).collect();
+        let with_content = parts.iter().filter(|part| !part.version.is_emptied());
+        let lifetimes: Vec<Lifetime> = with_content.map(|part| part.lifetime).chain(joined.endings.clone()).collect();
+        for part in &mut parts {
+            part.expiry = part.lifetime.among(&lifetimes, part.version.clock);
         }
-        while joined.expires.is_some()
-            && let Some(at) = joined.expired.iter().position(|(_, state)| state.is_related(&joined.state))
-        {
-            let (version, state) = joined.expired.remove(at);
-            joined.add(&version, state, false);
+        joined.expired =
+            parts.extract_if(.., |part| part.expiry.has_passed(now) && !part.version.is_emptied()).collect();
+        let ended = joined.expired.iter().filter(|part| part.has_ended_beside(&parts));
+        let ended: Vec<Dot> = ended.map(|part| part.version.dot).collect();
+        for part in parts {
+            let is_live = !part.version.is_emptied();
+            joined.add(part, is_live);
+        }
+        while let Some(at) = joined.expired.iter().position(|part| joined.continues(part)) {
+            let mut part = joined.expired.remove(at);
+            if ended.contains(&part.version.dot) {
+                part.clear();
+            }
+            joined.add(part, false);
         }
         joined
     }
 
-    fn add(&mut self, version: &Version, mut state: State, is_live: bool) {
-        if state.is_touch(version) {
+    /// Whether an expired version belongs to the live incarnation.
+    fn continues(&self, part: &Part) -> bool {
+        let overlaps = self.live_since.is_some_and(|since| !part.expiry.has_passed(since));
+        overlaps || self.expiry.is_some() && part.state.is_related(&self.state)
+    }
+
+    fn add(&mut self, Part { version, mut state, expiry, .. }: Part, is_live: bool) {
+        if state.is_touch(&version) {
             self.origins.extend(&state.origins);
         } else {
             self.origins.push(version.dot);
@@ -183,14 +221,11 @@ impl JoinedState {
             self.state.join(&state);
         }
         self.clock = self.clock.max(version.clock);
-        if is_live {
-            let later = |other: u64| if other == 0 || version.expires == 0 { 0 } else { other.max(version.expires) };
-            self.expires = Some(self.expires.map_or(version.expires, later));
-        }
+        self.expiry = self.expiry.max(is_live.then_some(expiry));
     }
 
     pub(crate) fn is_live(&self) -> bool {
-        self.expires.is_some() && self.state.kind().is_some()
+        self.expiry.is_some() && self.state.kind().is_some()
     }
 
     /// Extends the state until `expires`, as a new version: a replica that has missed the touch may replace or drop the
@@ -202,14 +237,15 @@ impl JoinedState {
             self.state.origins = self.origins;
         }
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
-        let expires = self.expires.map_or(EXPIRES_EMPTIED, |kept| if kept == 0 { 0 } else { kept.max(expires) });
-        let kept = self.expired.into_iter().map(|(version, _)| version).collect();
+        let extended = |kept: u64| if kept == 0 { 0 } else { kept.max(expires) };
+        let expires = self.expiry.map(Expiry::expires).map_or(EXPIRES_EMPTIED, extended);
+        let kept = self.expired.into_iter().map(|part| part.version).collect();
         Updated { kept, ..Updated::new(&self.state, expires) }
     }
 
     /// The one value that a read returns for all of its versions; `None` if it is empty or has expired.
     pub fn sibling(&self) -> Option<Sibling> {
-        let expires = self.expires.filter(|_| self.state.kind().is_some())?;
+        let expires = self.expiry.filter(|_| self.state.kind().is_some())?.expires();
         let value = Bytes::from(self.state.for_clients().encode());
         Some(Sibling { value_bytes: value.len() as u32, hash: value_hash(&value), value, clock: self.clock, expires })
     }
@@ -219,19 +255,22 @@ impl JoinedState {
         if self.has_plain {
             return Err(wrong_kind(None, update.kind));
         }
-        let kept_expiry = self.expires.filter(|_| self.state.kind().is_some());
-        if self.expires.is_none() {
+        let kept_expiry = self.expiry.filter(|_| self.state.kind().is_some());
+        if self.expiry.is_none() {
             self.state.born = now;
         }
+        let last_clock = self.expired.iter().map(|part| part.version.clock).fold(self.clock, u64::max);
+        let mut endings = mem::take(&mut self.endings);
+        endings.extend(self.expired.iter().filter_map(|part| part.lifetime.ending(part.expiry)));
         let clears = update.changes.contains(&Change::Clear);
         let may_clear =
             |state: &State| !state.has_operation(attempt.operation) && state.check_kind(update.kind).is_ok();
         if clears && may_clear(&self.state) {
             // Another replica may have extended what has expired here.
-            self.expired.extract_if(.., |(_, state)| may_clear(state)).for_each(|(_, state)| self.state.join(&state));
+            self.expired.extract_if(.., |part| may_clear(&part.state)).for_each(|part| self.state.join(&part.state));
         }
         let is_extended = attempt.has_notes || self.state.is_extended();
-        for (_, state) in self.expired.iter().filter(|_| !bug::is_on(Bug::WriterNotReborn)) {
+        for Part { state, .. } in self.expired.iter().filter(|_| !bug::is_on(Bug::WriterNotReborn)) {
             let births = state.seen.keys().map(|writer| writer.birth);
             self.state.retired = births.fold(self.state.retired.max(state.retired), u64::max);
         }
@@ -240,11 +279,13 @@ impl JoinedState {
             self.state.retired = 0;
         }
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
-        let expires = match kept_expiry {
+        let expiry = match kept_expiry {
             Some(kept) if expires == 0 || !is_new => kept,
-            Some(_) | None => expires,
+            None if expires == 0 => Expiry::unset(last_clock),
+            Some(_) | None => Expiry::set(expires, attempt.clock),
         };
-        let updated = Updated { retained, ..Updated::new(&self.state, expires) };
+        self.state.record_expiry(attempt, kept_expiry, expiry, &endings);
+        let updated = Updated { retained, ..Updated::new(&self.state, expiry.expires()) };
         Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })
     }
 
@@ -252,17 +293,48 @@ impl JoinedState {
     /// a version has expired for everybody once its whole TTL has passed since the new incarnation began.
     fn kept(self, now: u64) -> Vec<Version> {
         let Self { state, expired, .. } = self;
-        let may_live = |(version, own): &(Version, State)| {
+        let may_live = |Part { version, state: own, lifetime, .. }: &Part| {
             // A touch may have extended it.
             let ttl = own.ttl.max(version.expires.saturating_sub(version.clock));
-            !version.is_demoted()
+            let ttl = if lifetime.shortened == 0 { ttl } else { ttl.max(clock_of(SHORTENED_KEPT_MS)) };
+            version.is_expired(now)
+                && !version.is_demoted()
                 && !own.is_related(&state)
                 && now < state.born.saturating_add(ttl)
                 && !bug::is_on(Bug::UpdateTrustsOwnClock)
         };
-        let mut kept: Vec<Version> = expired.into_iter().filter(may_live).map(|(version, _)| version).collect();
+        let mut kept: Vec<Version> = expired.into_iter().filter(may_live).map(|part| part.version).collect();
         kept.sort_by_key(|version| Reverse(version.expires));
         kept.truncate(EXPIRED_KEPT);
         kept
+    }
+}
+
+impl Part {
+    fn new(version: &Version, state: State) -> Self {
+        let lifetime = Lifetime::of(version, &state);
+        Self { version: version.clone(), state, lifetime, expiry: lifetime.expiry }
+    }
+
+    /// Whether this expired version is outlived only by versions with an outdated TTL, which do not extend it.
+    fn has_ended_beside(&self, others: &[Self]) -> bool {
+        let live = || others.iter().filter(|other| !other.version.is_emptied());
+        let is_outdated = |other: &Self| self.lifetime.overrides(&other.lifetime);
+        let continues = |other: &Self| {
+            other.state.born != 0 && !self.expiry.has_passed(other.state.born) || other.state.is_related(&self.state)
+        };
+        live().any(is_outdated) && live().all(|other| is_outdated(other) || !continues(other))
+    }
+
+    /// Turns its expiry into a removal of its content. The writer is derived from the version, so that all replicas
+    /// make the same removal.
+    fn clear(&mut self) {
+        let Content::Value { hash, .. } = self.version.content else { return };
+        let update = Update { kind: self.state.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) };
+        let attempt = Attempt::only(Dot { actor: Actor(!(hash as u64)), seq: 1 });
+        let mut cleared = self.state.clone();
+        if cleared.apply(&update, &Attempt { has_notes: self.state.is_extended(), ..attempt }).is_ok() {
+            self.state = cleared;
+        }
     }
 }

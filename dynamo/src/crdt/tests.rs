@@ -19,6 +19,7 @@ use crate::{
     version::{Actor, Content, Dot, Object, Version},
 };
 
+mod expiry;
 mod retention;
 
 const SMALL: Bounds = Bounds { marks: 2, attempts_max: 2, retries: 2, duplicates: 2, ..Bounds::DEFAULT };
@@ -572,7 +573,7 @@ fn an_expired_state_that_is_joined_brings_its_relatives() {
     bridge.merge(&long);
     increment(&mut bridge, &mut c, 100, 150, 250);
     increment(&mut short, &mut a, 1_000, 160, 0);
-    increment(&mut long, &mut b, 10_000, 310, 0);
+    increment(&mut long, &mut b, 10_000, 310, 900);
     long.merge(&bridge);
     long.merge(&short);
     assert_eq!(total_at(&long, 400), Some((Value::Counter(11_111), 900)));

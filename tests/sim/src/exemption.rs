@@ -84,9 +84,9 @@ exemptions! {
     RetriedMapPut: Choice,
         reason: "Letting a first attempt cancel its retries, as for sets, would let two retried puts cancel each other.",
         manual: "A retry of a map's `put` can restore a field that was removed while the call was still in progress.";
-    StaleTtl: Choice,
-        reason: "Updates would have to read from a majority, and keys to remember all earlier lives while a node is away.",
-        manual: "An update through a node that missed a change of the TTL can undo that change, or inherit the old TTL.";
+    ConcurrentExtension: Inherent,
+        reason: "One side of a partition cannot know that the other has extended the key, whose content must not be lost.",
+        manual: "A key can read as expired on one side of a partition, and return because the other side has set a later expiry.";
     TouchInDoubt: Inherent,
         reason: "The one owner that stored it may be unreachable while the key expires on the others.",
         manual: "A touch that failed with `maybe_applied` can take effect after reads have found the key expired.";

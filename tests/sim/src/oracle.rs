@@ -53,6 +53,7 @@ mod safe_defaults;
 pub mod sessions;
 mod states;
 pub mod strong;
+mod ttl_changes;
 mod updates;
 mod writes;
 

@@ -102,6 +102,10 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (extended.removals, plan.levels) = (300, Levels { all: 1, explicit: 1, ..ONE });
             &[(Fault::Loss, 150), (Fault::Delay, 300)]
         }
+        Bug::OutdatedTtlWins => {
+            (extended.expiring, plan.levels) = (500, Levels { one: 1, ..QUORUM });
+            DOUBTS
+        }
         Bug::UpdateTrustsOwnClock => {
             (extended.expiring, plan.reaping.wrong_clock) = (1_000, Some((0, 3_600_000)));
             &[(Fault::Crash, 2_000)]

@@ -12,7 +12,10 @@ use dynamo::{
     version::{Dot, EXPIRES_EMPTIED, Version},
 };
 
-use super::{ClientResult, Demand, Dots, Entitled, KeyNumber, KeyTruth, Oracle, Request, states::History};
+use super::{
+    ClientResult, Demand, Dots, Entitled, KeyNumber, KeyTruth, Oracle, Request, states::History,
+    ttl_changes::TtlHistory,
+};
 use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The earliest and the latest expiry that a version may have in a reply; [`u64::MAX`] for never.
@@ -31,6 +34,8 @@ pub(super) struct Expiries {
     contents: Vec<(Promise, History)>,
     /// Writes that cancelled an expiry that they knew of: the number of each write's dot, and that expiry.
     pub(super) cuts: Vec<(usize, u64)>,
+    /// For the versions of a counter, set or map, by the numbers of their dots.
+    pub(super) ttls: HashMap<usize, TtlHistory>,
     /// All expiries that copies of a version have had.
     seen: HashMap<(Dot, u64), Vec<u64>>,
     promises: Vec<Promise>,
@@ -134,6 +139,12 @@ impl Oracle {
             };
             first != Some(&version.expires) && is_behind
         })
+    }
+
+    /// A collapse may lower the expiry of a state, but only to a time that has passed.
+    pub(super) fn check_collapsed_expiry(&mut self, key: KeyNumber, version: &Version) {
+        self.check_expired(key, version, "collapsed");
+        self.keys[key].expiries.observe(version.dot, version.clock, version.expires);
     }
 
     pub(super) fn check_expiry(&mut self, key: KeyNumber, version: &Version) {

@@ -256,7 +256,7 @@ impl Oracle {
             Some(_) => self.judge_state(key, (&lives, hlc::clock_of(request.wall_ms)), &known, (shown, count)),
             None => self.judge_shown(key, (request, &demand), (&known, &expected), shown, count),
         }
-        self.judge_expiries(key, request, &lives, siblings);
+        self.judge_expiries(key, request, &self.at_earliest(key, &lives, &known), siblings);
         if consistency.is_atomic() && !self.keys[key].ownership.has_changed() {
             self.read_atomically(key, demand, &known);
         }

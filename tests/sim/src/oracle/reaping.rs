@@ -101,6 +101,11 @@ impl Oracle {
         if changed.versions.is_empty() {
             return;
         }
+        // A state whose TTL was overridden keeps its content, and gets the expiry that applied to it.
+        for version in left.versions.iter().filter(|version| version.is_state() && !version.is_emptied()) {
+            self.check_collapsed_expiry(key, version);
+            changed.versions.retain(|other| other.dot != version.dot);
+        }
         let (known, changed) = (self.understand(key, before).unwrap_or_default(), self.standing(key, &changed));
         let winner = full.versions.iter().max_by_key(|version| (version.clock, version.dot));
         if self.kind(key).is_some() {

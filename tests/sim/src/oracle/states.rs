@@ -25,6 +25,9 @@ const HEADER_BYTES: usize = 48;
 const PART_BYTES: usize = 32;
 const ENTRY_BYTES: usize = 36;
 
+/// The marks that record changes of the TTL.
+const TTL_MARKS: usize = 3;
+
 /// The attempts that a state certainly and possibly includes, by the numbers of their dots (version IDs). The two sets
 /// differ once a version has expired.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +36,8 @@ pub(super) struct History {
     pub(super) possible: Dots,
     /// Expired versions that the state's updates may have omitted. Each can make a replica restart from an empty state.
     pub(super) expired: Dots,
+    /// Expired versions whose content may have been removed from a concurrent one with an outdated TTL.
+    pub(super) ended: Dots,
     /// A lower bound on the timestamp at which the state was last created from scratch.
     pub(super) born: u64,
 }
@@ -105,6 +110,8 @@ struct Model<'s> {
     /// All retries, including those that were recognized.
     retries: Vec<&'s Entry>,
     writers: usize,
+    /// The attempts in the versions of [`History::ended`].
+    ended: Dots,
 }
 
 /// What one field may hold.
@@ -125,6 +132,7 @@ impl History {
         self.sure.unite(&other.sure);
         self.possible.unite(&other.possible);
         self.expired.unite(&other.expired);
+        self.ended.unite(&other.ended);
         self.born = self.born.max(other.born);
     }
 }
@@ -280,18 +288,20 @@ impl States {
             let effects = model.entries.iter().map(|entry| &entry.attempt.effects);
             let values = effects.clone().filter_map(|it| it.value(name)).count().min(writers + repeated);
             let shares = effects.clone().filter_map(|it| it.amount(name)).count().min(writers);
-            let removers = effects.filter(|it| it.removes(name)).count().min(writers);
+            let removers = (effects.filter(|it| it.removes(name)).count() + history.ended.iter().count()).min(writers);
             entries += values + shares * (1 + removers);
         }
-        HEADER_BYTES + PART_BYTES * (writers + lanes + doubled.len()) + ENTRY_BYTES * entries
+        HEADER_BYTES + PART_BYTES * (writers + lanes + TTL_MARKS + doubled.len()) + ENTRY_BYTES * entries
     }
 
     fn model<'s>(&'s self, history: &'s History) -> Model<'s> {
         let included = self.entries.iter().filter(|entry| history.possible.contains(entry.number));
-        let writers = included.clone().filter(|entry| entry.is_new_writer).count();
+        let writers = included.clone().filter(|entry| entry.is_new_writer).count() + history.ended.iter().count();
         let retries = included.clone().filter(|entry| entry.attempt.is_retry).collect();
         let entries = included.filter(|entry| entry.applied != Applied::No).collect();
-        Model { bounds: self.bounds, sure: &history.sure, entries, retries, writers }
+        let mut ended = Dots::default();
+        history.ended.iter().for_each(|number| ended.unite(&self.history(number).possible));
+        Model { bounds: self.bounds, sure: &history.sure, entries, retries, writers, ended }
     }
 }
 
@@ -316,7 +326,7 @@ impl Model<'_> {
 
     /// What the updates with these effects have seen.
     fn seen_by(&self, is_selected: impl Fn(&Effects) -> bool) -> History {
-        let mut seen = History::default();
+        let mut seen = History { possible: self.ended.clone(), ..History::default() };
         for entry in self.entries.iter().filter(|entry| is_selected(&entry.attempt.effects)) {
             seen.possible.unite(&entry.attempt.before.possible);
             if self.is_certain(entry) {

@@ -274,16 +274,20 @@ impl Oracle {
         let version = after.versions.iter().find(|version| Some(version.dot) == minted.dot)?.clone();
         let now = hlc::clock_of(write.wall_ms);
         let is_live = |version: &&Version| !version.is_expired(now);
-        let lives = self.lives(key, before);
+        let written = self.lives(key, before);
+        let lives = self.overridden(key, &written, known);
         let (history, generation) = (self.history(key, &lives, now, known), self.generation(minter, version.dot));
         let kept: Vec<&Version> = after.versions.iter().filter(|other| other.dot != version.dot).collect();
         let kept_dots = kept.iter().filter_map(|version| self.keys[key].numbers.get(&version.dot).copied()).collect();
         let end = Lifetime::exactly(version.expires).low;
-        let cut = lives.iter().map(|(_, life)| life.low).filter(|old| *old > end || *old <= now).max();
+        let ended = written.iter().zip(&lives).filter(|((_, own), (_, life))| own.low > end || life.low <= now);
+        let cut = ended.map(|((_, own), _)| own.low).max();
         self.keys[key].expiries.cuts.extend(cut.map(|from| (number, from)));
+        let latest = Lifetime::latest(&lives);
         if terms.is_touch {
-            let latest = lives.iter().map(|(_, life)| life.low).max().filter(|latest| *latest > now);
-            if !version.is_emptied() && latest.map(|latest| latest.max(write.expires)) != Some(end) {
+            let extended = latest.low.max(write.expires)..=latest.high.max(write.expires);
+            self.note_ttl((key, number), (&written, known), (end > latest.high).then_some(false), &version);
+            if !version.is_emptied() && (latest.high <= now || !extended.contains(&end)) {
                 self.broken(Invariant::I16, || {
                     format!("a touch moves the expiry of key {key} from {latest:?} to {end}")
                 });
@@ -312,13 +316,14 @@ impl Oracle {
             before: history.clone(),
             follows,
         };
-        if lives.iter().all(|(_, life)| life.low <= now) {
+        if latest.high <= now {
             attempt.before.born = now;
         }
         // A delete also removes what has expired by its coordinator's clock, unless it is recognized there.
         if clears {
             let all = self.all_of(key, &lives);
             attempt.before.possible.unite(&all.possible);
+            attempt.before.ended.unite(&all.ended);
             if !all.possible.meets(&self.ops[op].dots) {
                 attempt.before.sure.unite(&all.sure);
             }
@@ -330,12 +335,16 @@ impl Oracle {
         self.seen.updates_by_fallback += u64::from(minter.is_fallback);
 
         let value = value_of(version.content.bytes()?, states.kind);
-        let latest = before.live().filter(is_live).map(|version| Lifetime::exactly(version.expires).low).max();
         let is_expiry_right = match Lifetime::exactly(version.expires).low {
             _ if value.is_none() => version.expires == EXPIRES_EMPTIED,
-            kept if Some(kept) == latest && (write.expires == 0 || applied != Applied::Yes) => true,
+            kept if (latest.low.max(now + 1)..=latest.high).contains(&kept)
+                && (write.expires == 0 || applied != Applied::Yes) =>
+            {
+                true
+            }
             _ => version.expires == write.expires && (write.expires != 0 || states.check(&history, None).is_ok()),
         };
+        let shortens = end < latest.low && latest.low > now && states.check(&history, None).is_err();
         let (history, bytes) = (states.history(number), version.content.len() as usize);
         let (checked, bytes_max) = (states.check(&history, value.as_ref()), states.bytes_max(&history));
         let problem = match checked {
@@ -357,6 +366,8 @@ impl Oracle {
             let text = self.text(op);
             self.broken(Invariant::I15, || format!("n{node} mints {text}: {problem}"));
         }
+        let change = (write.expires != 0 && version.expires == write.expires).then_some(shortens);
+        self.note_ttl((key, number), (&written, known), change, &version);
         self.check_late_removal(key, op);
         Some((version, kept_dots))
     }
@@ -369,6 +380,7 @@ impl Oracle {
         known: &Dots,
         (shown, count): (Option<&[Sibling]>, usize),
     ) {
+        let lives = &self.overridden(key, lives, known);
         let history = self.history(key, lives, now, known);
         let Some(states) = &self.keys[key].states else { return };
         let checked = match (shown, count) {
@@ -388,7 +400,7 @@ impl Oracle {
     }
 
     /// What the join of these versions includes. An expired one counts if a live one continues the same life. It may count
-    /// if a live one began before it expired, at a node that had missed it and its TTL.
+    /// if a live one began before it expired, at a node that had missed it.
     fn history(&self, key: KeyNumber, lives: &[(usize, Lifetime)], now: u64, known: &Dots) -> History {
         let (truth, mut history) = (&self.keys[key], History::default());
         let Some(states) = &truth.states else { return history };
@@ -397,23 +409,27 @@ impl Oracle {
         let live = self.all_of(key, lives.iter().filter(|(_, life)| life.low > now));
         for (number, life) in lives {
             let own = states.history(*number);
+            if life.low <= now && self.may_be_outlived(key, *number, lives, now) {
+                history.ended.insert(*number);
+            }
             if life.low > now
                 || life.low == EXPIRES_EMPTIED
                 || life.low > 0 && states.are_related(&own.sure, &live.sure)
             {
                 history.unite(&own);
             } else if life.high == EXPIRES_EMPTIED || life.high > now {
-                history.possible.unite(&own.possible);
+                history.unite(&History { sure: Dots::default(), born: 0, ..own });
+                history.expired.insert(*number);
             } else {
                 history.expired.insert(*number);
-                expired.push((life.high, own.possible));
+                expired.push((life.high, own));
             }
         }
         while let Some(born) = born
-            && let Some(at) = expired.iter().position(|(end, own)| born < *end || own.meets(&history.possible))
+            && let Some(at) = expired.iter().position(|(end, own)| born < *end || own.possible.meets(&history.possible))
         {
-            Exemption::StaleTtl.fire();
-            history.possible.unite(&expired.swap_remove(at).1);
+            Exemption::ConcurrentExtension.fire();
+            history.unite(&History { sure: Dots::default(), born: 0, ..expired.swap_remove(at).1 });
         }
         for delete in self.expected(key, known).must.iter().filter(|number| truth.minted[*number].value.is_none()) {
             history.unite(&states.history(delete));

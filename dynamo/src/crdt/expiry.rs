@@ -1,0 +1,157 @@
+//! Decides which of the concurrent versions of a counter, set or map determines its expiry
+//! (`docs/design/data-types.md`, "Expiry").
+//!
+//! The later expiry wins, unless it is outdated: a replica that has missed a change of the TTL still writes the old
+//! expiry, or none, into its versions. So a state records when its expiry was set, and when it was last shortened.
+//! The records are marks of reserved lanes, which every release can store and join.
+
+use super::{Dot, Mark, State, update::Attempt};
+use crate::{
+    bug::{self, Bug},
+    ident::OpId,
+    version::Version,
+};
+
+const TTL_LANES: [u64; 3] =
+    [u64::from_be_bytes(*b"\0ttlset\0"), u64::from_be_bytes(*b"\0ttlcut\0"), u64::from_be_bytes(*b"\0ttlend\0")];
+
+/// Its mark has the state's [`Expiry`]: the end as its sequence, or 0 if no TTL was set, and the clock as its tick.
+const SET_LANE: u64 = TTL_LANES[0];
+
+/// Its mark has the clock of the latest update that shortened the TTL as its tick.
+const SHORTENED_LANE: u64 = TTL_LANES[1];
+
+/// Its mark has the [`Lifetime::ending`] of the latest earlier incarnation whose TTL was shortened.
+const ENDED_LANE: u64 = TTL_LANES[2];
+
+const NEVER: u64 = u64::MAX;
+
+/// An expiry time and its origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Expiry {
+    end: u64,
+    /// False if the key never expires only because no update has given it a TTL.
+    is_set: bool,
+    /// The clock of the write that set it. If none did: of the last version of the key's earlier incarnations.
+    clock: u64,
+}
+
+/// What one version says about the key's expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lifetime {
+    pub(super) expiry: Expiry,
+    /// The clock at which its TTL was last shortened; 0 if it never was.
+    pub(super) shortened: u64,
+    /// False for a state that a release up to 0.4.0 wrote. It overrides nothing.
+    is_recorded: bool,
+}
+
+impl Expiry {
+    /// `expires` is 0 for never, as in a version.
+    pub(super) fn set(expires: u64, clock: u64) -> Self {
+        Self { end: if expires == 0 { NEVER } else { expires }, is_set: true, clock }
+    }
+
+    pub(super) fn unset(clock: u64) -> Self {
+        Self { end: NEVER, is_set: false, clock }
+    }
+
+    /// The expiry of a version: 0 for never.
+    pub(super) fn expires(self) -> u64 {
+        if self.end == NEVER { 0 } else { self.end }
+    }
+
+    pub(super) fn has_passed(self, now: u64) -> bool {
+        self.end != NEVER && self.end <= now
+    }
+
+    /// The sequence of its mark.
+    fn sequence(self) -> u64 {
+        if self.is_set { self.end } else { 0 }
+    }
+}
+
+impl Lifetime {
+    /// A touch, a restore and an older release set a version's expiry without a mark, so it counts as set by that
+    /// version.
+    pub(super) fn of(version: &Version, state: &State) -> Self {
+        let own = Expiry::set(version.expires, version.clock);
+        let decode = |mark: &Mark| match mark.operation.sequence {
+            0 => Expiry::unset(mark.tick),
+            end => Expiry::set(end, mark.tick),
+        };
+        let is_recorded = state.lane(SET_LANE).next().is_some();
+        let recorded = state.lane(SET_LANE).map(decode).chain((!is_recorded).then_some(Expiry::unset(0)));
+        let expiry = recorded.filter(|it| it.end == own.end && version.op_id.is_none()).max().unwrap_or(own);
+        let shortened = state.lane(SHORTENED_LANE).map(|mark| mark.tick).max().unwrap_or(0);
+        Self { expiry, shortened, is_recorded }
+    }
+
+    /// Whether it has an earlier expiry than the other, and has replaced the other's.
+    pub(super) fn overrides(&self, other: &Self) -> bool {
+        let changed = if other.expiry.is_set { self.shortened } else { self.expiry.clock };
+        self.is_recorded
+            && self.expiry.end < other.expiry.end
+            && changed > other.expiry.clock
+            && !bug::is_on(Bug::OutdatedTtlWins)
+    }
+
+    /// The expiry that applies to a version with this lifetime and this clock, beside the `others`. A version that was
+    /// written after an overriding expiry keeps its own, because that update belongs to the next incarnation.
+    pub(super) fn among(&self, others: &[Self], clock: u64) -> Expiry {
+        let overriding = others.iter().filter(|other| other.overrides(self) && clock < other.expiry.end);
+        overriding.map(|other| other.expiry).min().unwrap_or(self.expiry)
+    }
+
+    /// What later incarnations remember of one that has ended at `expiry`, if its TTL was shortened: its versions may
+    /// still exist elsewhere, with the longer TTL.
+    pub(super) fn ending(&self, expiry: Expiry) -> Option<Self> {
+        (self.shortened != 0).then(|| Self::ended(expiry.end, self.shortened))
+    }
+
+    fn ended(end: u64, shortened: u64) -> Self {
+        Self { expiry: Expiry::set(end, shortened), shortened, is_recorded: true }
+    }
+}
+
+impl State {
+    /// The [`Lifetime::ending`]s that it remembers.
+    pub(super) fn endings(&self) -> impl Iterator<Item = Lifetime> {
+        self.lane(ENDED_LANE).map(|mark| Lifetime::ended(mark.operation.sequence, mark.tick))
+    }
+
+    /// Records the expiry after an attempt that was just applied, and the latest of the `endings`. `before` is `None`
+    /// if the key had no value.
+    pub(super) fn record_expiry(
+        &mut self,
+        attempt: &Attempt,
+        before: Option<Expiry>,
+        expiry: Expiry,
+        endings: &[Lifetime],
+    ) {
+        let mut dots = self.seen.iter().map(|(&writer, &seq)| Dot { writer, seq });
+        let Some(dot) = dots.rfind(|dot| (dot.writer.id, dot.seq) == (attempt.dot.actor.0, attempt.dot.seq)) else {
+            return;
+        };
+        if expiry != Expiry::unset(0) {
+            self.replace_lane(SET_LANE, dot, expiry.sequence(), expiry.clock);
+        }
+        if before.is_some_and(|before| expiry.end < before.end) {
+            self.replace_lane(SHORTENED_LANE, dot, 0, expiry.clock);
+        }
+        if let Some(ending) = endings.iter().max_by_key(|it| (it.shortened, it.expiry)) {
+            self.replace_lane(ENDED_LANE, dot, ending.expiry.end, ending.shortened);
+        }
+    }
+
+    fn lane(&self, lane: u64) -> impl Iterator<Item = &Mark> {
+        let marks = &self.marks[self.marks.partition_point(|mark| mark.operation.client < lane)..];
+        marks.iter().take_while(move |mark| mark.operation.client == lane)
+    }
+
+    fn replace_lane(&mut self, lane: u64, dot: Dot, sequence: u64, tick: u64) {
+        self.marks.retain(|mark| mark.operation.client != lane);
+        let at = self.marks.partition_point(|mark| mark.operation.client < lane);
+        self.marks.insert(at, Mark { operation: OpId { client: lane, sequence }, dot, tick });
+    }
+}

@@ -1,0 +1,172 @@
+//! Tests for changes of a TTL that a replica has missed.
+
+use std::{vec, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{Replica, add, increment, mint, replicas, text, total_at};
+use crate::{
+    bug::{Bug, assert_noticed},
+    crdt::{
+        Kind, Value,
+        retention::Bounds,
+        siblings::JoinedState,
+        update::{Attempt, Change, Update},
+    },
+    hlc::clock_of,
+    ident::OpId,
+    layout::ConflictRule::Siblings,
+    version::{Object, Version},
+};
+
+const KINDS: [Kind; 3] = [Kind::Counter, Kind::Set, Kind::Map];
+
+/// Adds a member, or counts 1.
+fn addition(kind: Kind, name: &str) -> Update {
+    let change = match kind {
+        Kind::Counter => Change::Increment(Bytes::new(), 1),
+        Kind::Set => Change::Add(text(name)),
+        Kind::Map => Change::Increment(text(name), 1),
+    };
+    Update { kind, changes: vec![change] }
+}
+
+fn expire(object: &mut Object, replica: &mut Replica, kind: Kind, now: u64, expires: u64) {
+    mint(object, replica, &Update { kind, changes: Vec::new() }, now, expires);
+}
+
+fn attempt(object: &mut Object, replica: &mut Replica, update: &Update, is_retry: bool, (now, expires): (u64, u64)) {
+    let attempt = Attempt { clock: now, ..replica.attempt(OpId { client: 7, sequence: 2 }, is_retry) };
+    let updated = JoinedState::of(object, now).update(update, &attempt, now, expires).unwrap();
+    object.versions = updated.kept;
+    let (expires, content) = (updated.expires, updated.content);
+    object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock: now, expires, content });
+}
+
+/// The number of additions that a read finds, and their expiry.
+fn found(object: &Object, kind: Kind, now: u64) -> Option<(usize, u64)> {
+    let joined = JoinedState::of(object, now);
+    let count = match joined.state.value(kind) {
+        Value::Counter(total) => total as usize,
+        Value::Set(members) => members.len(),
+        Value::Map(fields) => fields.len(),
+    };
+    Some((count, joined.sibling()?.expires))
+}
+
+/// A replica that has only the first attempt of a second addition, and one that has its retry and then an expiry of 200.
+/// `old` is the key's earlier expiry, and `own` that of the addition.
+fn diverged(kind: Kind, old: u64, own: u64) -> ([Replica; 2], Object, Object) {
+    let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+    mint(&mut stale, &mut a, &addition(kind, "first"), 100, old);
+    let mut current = stale.clone();
+    attempt(&mut stale, &mut a, &addition(kind, "second"), false, (110, own));
+    attempt(&mut current, &mut b, &addition(kind, "second"), true, (120, own));
+    expire(&mut current, &mut b, kind, 130, 200);
+    ([a, b], stale, current)
+}
+
+#[test]
+fn the_first_attempt_of_a_retried_update_does_not_undo_a_shorter_ttl() {
+    assert_noticed(Bug::OutdatedTtlWins, || {
+        for (kind, (old, own)) in
+            KINDS.into_iter().flat_map(|it| [(0, 0), (9_000, 0), (9_000, 9_500)].map(|ttls| (it, ttls)))
+        {
+            let ([mut a, _], mut object, current) = diverged(kind, old, own);
+            object.merge(&current);
+            assert_eq!([199, 200].map(|now| found(&object, kind, now)), [Some((2, 200)), None]);
+            let mut early = object.clone();
+            mint(&mut early, &mut a, &addition(kind, "third"), 150, 0);
+            assert_eq!(found(&early, kind, 199), Some((3, 200)));
+            mint(&mut object, &mut a, &addition(kind, "third"), 300, 0);
+            assert_eq!(found(&object, kind, 300), Some((1, 0)));
+        }
+    });
+}
+
+#[test]
+fn expired_content_stays_gone_however_often_the_key_starts_over_meanwhile() {
+    for kind in KINDS {
+        let ([_, mut b], stale, mut object) = diverged(kind, 0, 0);
+        for now in (1..=10).map(|life| clock_of(life * 86_400_000)) {
+            mint(&mut object, &mut b, &addition(kind, "new"), now, now + 100);
+            mint(&mut object, &mut b, &addition(kind, "newer"), now + 1, 0);
+            let mut merged = stale.clone();
+            merged.merge(&object);
+            assert_eq!([2, 100].map(|after| found(&merged, kind, now + after)), [Some((2, now + 100)), None]);
+        }
+    }
+}
+
+#[test]
+fn an_update_after_an_expiry_that_its_replica_missed_survives_alone() {
+    for kind in KINDS {
+        let ([mut a, mut b], mut stale, mut object) = diverged(kind, 0, 0);
+        mint(&mut stale, &mut a, &addition(kind, "late"), 300, 0);
+        let mut restarted = object.clone();
+        object.merge(&stale);
+        assert_eq!(found(&object, kind, 400), Some((1, 0)));
+        mint(&mut object, &mut b, &addition(kind, "next"), 400, 0);
+        mint(&mut stale, &mut a, &addition(kind, "later"), 500, 0);
+        object.merge(&stale);
+        assert_eq!(found(&object, kind, 600), Some((3, 0)));
+
+        mint(&mut restarted, &mut b, &addition(kind, "new"), 250, 0);
+        mint(&mut restarted, &mut b, &addition(kind, "newer"), 5_000, 0);
+        restarted.merge(&stale);
+        assert_eq!(found(&restarted, kind, 5_000), Some((4, 0)));
+    }
+}
+
+#[test]
+fn a_replica_that_never_knew_the_ttl_does_not_remove_it() {
+    let ([mut a, mut b], mut object, mut apart) = (replicas(Bounds::DEFAULT), Object::new(), Object::new());
+    increment(&mut object, &mut a, 1, 100, 200);
+    increment(&mut apart, &mut b, 10, 150, 0);
+    object.merge(&apart);
+    assert_eq!([199, 200].map(|now| total_at(&object, now)), [Some((Value::Counter(11), 200)), None]);
+}
+
+#[test]
+fn a_replica_that_missed_an_extension_does_not_remove_the_ttl() {
+    let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+    increment(&mut stale, &mut a, 1, 100, 200);
+    let mut object = stale.clone();
+    increment(&mut object, &mut b, 10, 150, 900);
+    increment(&mut stale, &mut a, 100, 250, 0);
+    object.merge(&stale);
+    assert_eq!(total_at(&object, 300), Some((Value::Counter(111), 900)));
+}
+
+#[test]
+fn a_ttl_that_is_set_after_a_concurrent_shorter_one_keeps_all_content() {
+    for set_at in [150, 300] {
+        let ([mut a, _], mut object, shortened) = diverged(Kind::Counter, 9_000, 0);
+        increment(&mut object, &mut a, 10, set_at, 8_000);
+        increment(&mut object, &mut a, 100, 400, 0);
+        object.merge(&shortened);
+        assert_eq!(total_at(&object, 500), Some((Value::Counter(112), 8_000)));
+    }
+}
+
+#[test]
+fn the_ttl_of_a_deleted_key_does_not_apply_to_its_next_incarnation() {
+    let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+    let mut object = stale.clone();
+    attempt(&mut stale, &mut a, &add(1), false, (110, 900));
+    attempt(&mut object, &mut b, &add(1), true, (120, 910));
+    mint(&mut object, &mut b, &Update { kind: Kind::Counter, changes: vec![Change::Clear] }, 130, 0);
+    increment(&mut object, &mut b, 10, 140, 0);
+    object.merge(&stale);
+    assert_eq!([500, 1_000].map(|now| total_at(&object, now)), [0, 0].map(|end| Some((Value::Counter(10), end))));
+}
+
+#[test]
+fn a_key_with_an_outdated_ttl_can_be_reaped_but_not_touched_once_it_has_expired() {
+    let (_, mut object, current) = diverged(Kind::Set, 9_000, 0);
+    object.merge(&current);
+    assert!(!object.is_hidden(Siblings, 199) && object.is_hidden(Siblings, 200));
+    assert!(!object.has_state_to_extend(200, 20_000) && !object.touch(200, 20_000));
+    object.collapse(200);
+    assert!(object.versions.iter().all(|version| version.expires == 200));
+}

@@ -1,0 +1,103 @@
+//! Models which of the concurrent versions of a counter, set or map decides its expiry. A TTL that was shortened
+//! overrides those that were set before, and any TTL overrides the lack of one.
+//!
+//! The model does not always know which versions an update has joined, so it keeps bounds.
+
+use dynamo::version::{EXPIRES_EMPTIED, Version};
+
+use super::{Dots, KeyNumber, Oracle, expiries::Lifetime};
+
+type Lives = [(usize, Lifetime)];
+
+/// The clocks at which the TTL of a version was changed; 0 for never.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TtlHistory {
+    /// Its expiry was set then or later.
+    set: u64,
+    /// It was last shortened between these.
+    shortened_low: u64,
+    shortened_high: u64,
+}
+
+impl Lifetime {
+    /// The bounds of the latest expiry; 0 without versions.
+    pub(super) fn latest(lives: &Lives) -> Self {
+        let ends = || lives.iter().map(|(_, life)| life);
+        Self { low: ends().map(|it| it.low).max().unwrap_or(0), high: ends().map(|it| it.high).max().unwrap_or(0) }
+    }
+}
+
+impl Oracle {
+    /// Records the version with this number, which replaces those `before`. If it sets a TTL, `change` says whether
+    /// that is certain to be shorter.
+    pub(super) fn note_ttl(
+        &mut self,
+        (key, number): (KeyNumber, usize),
+        (before, known): (&Lives, &Dots),
+        change: Option<bool>,
+        version: &Version,
+    ) {
+        let end = Lifetime::exactly(version.expires).low;
+        let inherited = before.iter().filter(|(_, life)| life.low == end).map(|(number, _)| self.ttl(key, *number));
+        let mut ttl = TtlHistory {
+            set: inherited.clone().map(|it| it.set).min().unwrap_or(0),
+            shortened_low: inherited.map(|it| it.shortened_low).min().unwrap_or(0),
+            shortened_high: known.iter().map(|number| self.ttl(key, number).shortened_high).max().unwrap_or(0),
+        };
+        if let Some(is_shorter) = change {
+            // A recognized retry may have inherited the same expiry.
+            if before.iter().all(|(_, life)| life.low != end) {
+                (ttl.set, ttl.shortened_low) = (version.clock, if is_shorter { version.clock } else { 0 });
+            }
+            if end < Lifetime::latest(before).high {
+                ttl.shortened_high = ttl.shortened_high.max(version.clock);
+            }
+        }
+        self.keys[key].expiries.ttls.insert(number, ttl);
+    }
+
+    /// The lifetimes of these versions, given the TTLs that may override theirs, and those that must.
+    pub(super) fn overridden(&self, key: KeyNumber, lives: &Lives, known: &Dots) -> Vec<(usize, Lifetime)> {
+        let mut overridden = self.at_earliest(key, lives, known);
+        for (number, life) in &mut overridden {
+            let clock = self.keys[key].minted[*number].clock;
+            let overriding = lives.iter().filter(|(other, its)| {
+                its.low > EXPIRES_EMPTIED && clock < its.low && clock < self.ttl(key, *other).shortened_low
+            });
+            life.high = overriding.map(|(_, its)| its.high).fold(life.high, u64::min);
+            life.low = life.low.min(life.high);
+        }
+        overridden
+    }
+
+    /// The same with only the lower bounds adjusted. A key remembers a shortened TTL after its version is gone.
+    pub(super) fn at_earliest(&self, key: KeyNumber, lives: &Lives, known: &Dots) -> Vec<(usize, Lifetime)> {
+        let minted = &self.keys[key].minted;
+        let lower = |&(number, life): &(usize, Lifetime)| {
+            let is_present = |other: usize| lives.iter().any(|(present, _)| *present == other);
+            let overriding = known.iter().filter(|other| self.may_override(key, (*other, is_present(*other)), number));
+            let ends = overriding.map(|other| minted[other].expires).filter(|end| minted[number].clock < *end);
+            (number, Lifetime { low: ends.fold(life.low, u64::min), ..life })
+        };
+        lives.iter().map(lower).collect()
+    }
+
+    /// Whether a live version may have an outdated TTL, so that it does not extend the version with this number.
+    pub(super) fn may_be_outlived(&self, key: KeyNumber, number: usize, lives: &Lives, now: u64) -> bool {
+        lives.iter().any(|(other, life)| life.high > now && self.may_override(key, (number, true), *other))
+    }
+
+    fn may_override(&self, key: KeyNumber, (number, is_present): (usize, bool), other: usize) -> bool {
+        let truth = &self.keys[key];
+        let (Some(ours), Some(theirs)) = (truth.expiries.ttls.get(&number), truth.expiries.ttls.get(&other)) else {
+            return false;
+        };
+        let [end, their_end] = [number, other].map(|it| Lifetime::exactly(truth.minted[it].expires).low);
+        let has_no_ttl = is_present && their_end == u64::MAX;
+        (EXPIRES_EMPTIED + 1..their_end).contains(&end) && (has_no_ttl || ours.shortened_high > theirs.set)
+    }
+
+    fn ttl(&self, key: KeyNumber, number: usize) -> TtlHistory {
+        self.keys[key].expiries.ttls.get(&number).copied().unwrap_or_default()
+    }
+}
