@@ -149,7 +149,8 @@ pub fn needs_groups(what: &str) -> Failure {
 #[derive(Clone, Copy, Debug)]
 pub struct Deletion {
     consistency: Consistency,
-    is_each_quorum: bool,
+    /// A key that has no value here may have one: in another region, or behind a strong delete that was never chosen.
+    selects_dead: bool,
     /// A key that a read does not find may still have a value: behind a later write, or in another region.
     deletes_absent: bool,
 }
@@ -160,13 +161,13 @@ impl Deletion {
         let w = if is_each_quorum { WriteQuorum::EachQuorum } else { WriteQuorum::OfLevel };
         let consistency = Consistency { level, w, ..Consistency::default() }.in_bucket(bucket.as_bytes(), layout);
         let deletes_absent = is_each_quorum || layout.bucket(bucket).conflict_rule == ConflictRule::LastWriterWins;
-        Self { consistency, is_each_quorum, deletes_absent }
+        Self { consistency, selects_dead: is_each_quorum || layout.is_strong(bucket), deletes_absent }
     }
 
     /// The delete that a stored record needs, if any.
     pub fn select(self, bucket: &str, record: &Record, now: u64) -> Option<Operation> {
         let has_value = record.object.live().any(|version| !version.is_expired(now));
-        (bucket_of(&record.bucket) == bucket.as_bytes() && (has_value || self.is_each_quorum)).then(|| {
+        (bucket_of(&record.bucket) == bucket.as_bytes() && (has_value || self.selects_dead)).then(|| {
             // Copies, so that the value is not kept in memory.
             let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
             Operation { address, consistency: self.consistency, action: DELETE }

@@ -44,6 +44,9 @@ pub struct Query {
     pub detail: Detail,
     /// Requests to [`skip`] at most this many items instead of listing any. Nodes before 0.4.0 ignore it.
     pub skip: usize,
+    /// Also lists deleted and expired items. In a strong bucket, a majority of the owners may hold no value of an item
+    /// that still has one: the first has a delete that was never chosen, and the second has missed the value.
+    pub with_dead: bool,
 }
 
 /// The data that an owner returns with each sort key.
@@ -56,7 +59,7 @@ pub enum Detail {
     Values,
 }
 
-/// An item that has a value on one owner.
+/// An item that has a value on one owner, or any record [if requested](Query::with_dead).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Item {
     pub sort_key: Bytes,
@@ -64,7 +67,7 @@ pub struct Item {
     pub siblings: u16,
     /// The size of all live values.
     pub value_bytes: u64,
-    /// Its record's digest; 0 if agreement would prove nothing, as in a strong bucket or a moving partition.
+    /// Its record's digest; 0 if agreement would prove nothing, as for a strong value or in a moving partition.
     pub digest: u128,
     /// The result of a get of that record. After a [`Merge`], set only if all lists have the same record.
     pub result: Option<Box<Reply>>,
@@ -102,6 +105,7 @@ pub struct Merge {
     /// The last sort key up to which all lists are complete; `None` if none was cut.
     horizon: Option<Bytes>,
     lists: usize,
+    with_dead: bool,
     /// For a ranking: where each member is in `best`, and how many lists have it.
     members: Option<BTreeMap<Bytes, (Bytes, usize)>>,
     skipped: Option<skip::Skipped>,
@@ -223,7 +227,8 @@ impl Selection {
     pub fn offer_summary(&mut self, summary: Summary<'_>) {
         let is_of_group = summary.bucket == self.stored_name
             && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
-        if summary.live_at(self.now) > 0 && (is_of_group || bug::is_on(Bug::ListIgnoresNames)) {
+        let is_wanted = self.query.with_dead || summary.live_at(self.now) > 0;
+        if is_wanted && (is_of_group || bug::is_on(Bug::ListIgnoresNames)) {
             self.offer_key(user_key(summary.bucket, summary.key));
         }
     }
@@ -260,7 +265,7 @@ impl Merge {
         if members.is_some() || bug::is_on(Bug::ListPassesCut) {
             best.limit = usize::MAX;
         }
-        Self { best, horizon: None, lists: 0, members, skipped: None }
+        Self { best, horizon: None, lists: 0, with_dead: query.with_dead, members, skipped: None }
     }
 
     /// Adds an owner's list. Returns whether it counts: one with unreadable records may lack any item.
@@ -296,14 +301,16 @@ impl Merge {
             let reverse = self.best.reverse;
             self.best.items.retain(|key, _| if reverse { *key >= horizon } else { *key <= horizon });
         }
-        for (item, copies) in self.best.items.values_mut() {
-            item.result.take_if(|_| item.digest == 0 || *copies < self.lists && !bug::is_on(Bug::ListTrustsOneOwner));
-        }
-        let items = self.best.into_ordered();
         let last = match self.members {
             Some(_) => self.horizon,
-            None => items.last().filter(|_| is_cut).map(|item| item.sort_key.clone()),
+            None => self.best.last().filter(|_| is_cut).cloned(),
         };
+        self.best.items.retain(|_, (item, copies)| {
+            let is_agreed = item.digest != 0 && (*copies >= self.lists || bug::is_on(Bug::ListTrustsOneOwner));
+            item.result.take_if(|_| !is_agreed);
+            !(self.with_dead && is_agreed && item.siblings == 0)
+        });
+        let items = self.best.into_ordered();
         let unanimous = self.members.into_iter().flatten().filter(|(_, (_, lists))| *lists == self.lists);
         Merged { items, unanimous: unanimous.map(|(member, _)| member).collect(), skipped: self.skipped, last }
     }
@@ -326,14 +333,17 @@ impl FirstItems {
         if self.reverse { one > other } else { one < other }
     }
 
+    fn last(&self) -> Option<&Bytes> {
+        if self.reverse { self.items.keys().next() } else { self.items.keys().next_back() }
+    }
+
     /// Returns whether a sort key is among the first, and evicts the last item if it has to.
     fn make_room(&mut self, sort_key: &[u8]) -> bool {
         if self.items.len() < self.limit {
             return true;
         }
-        let last = if self.reverse { self.items.first_key_value() } else { self.items.last_key_value() };
         // Most keys of a large group end here, without a search.
-        if last.is_none_or(|(last, _)| self.precedes(last, sort_key)) {
+        if self.last().is_none_or(|last| self.precedes(last, sort_key)) {
             self.is_cut = true;
             return false;
         }

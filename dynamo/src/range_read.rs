@@ -14,7 +14,8 @@ pub enum Required {
     /// This many, or all if there are fewer.
     Count(u8),
     Majority,
-    /// A majority, or at least one if the others are unavailable. Such a read may miss acknowledged writes.
+    /// A majority, or at least one if the others are unavailable. Such a read may miss acknowledged writes. Like a get,
+    /// it needs fallbacks in place of the missing owners, which the caller has to confirm.
     Available,
     All,
 }
@@ -110,6 +111,11 @@ impl<O: Copy + PartialEq> RangeRead<O> {
 
     pub fn has_quorum(&self) -> bool {
         self.count(State::Answered) >= self.needed()
+    }
+
+    /// Whether the read can complete only with fallbacks in place of some owners.
+    pub fn needs_fallbacks(&self) -> bool {
+        self.required == Required::Available && self.expected() < self.needed()
     }
 
     /// Whether the read succeeds if all outstanding requests do. It may accept less than a quorum, so ask the spares

@@ -22,10 +22,12 @@ use crate::{
     request::Defaults,
     scan::{
         check_bound,
+        fallbacks::confirm_fallbacks,
         reading::{ListedKey, ListingReader},
     },
     types::Value,
 };
+use owners::Listed;
 
 /// The default number of items in a page.
 const LIMIT_DEFAULT: usize = 100;
@@ -207,10 +209,13 @@ impl List {
         let mut reading = ListingReader::new(self.bucket.clone(), only.clone(), self.options.values, consistency)?;
         let asked = Query { detail: reading.detail(), ..query.clone() };
         let merge = move |driver| async move {
-            let merged = owners::merge(&driver, &mut reading, &asked, deadline).await?;
-            Ok::<_, Error>((merged, reading))
+            let listed = owners::merge(&driver, &mut reading, &asked, deadline).await?;
+            Ok::<_, Error>((listed, reading))
         };
-        let ((mut merged, standing), mut reading) = shared.on_thread(0, merge).await??;
+        let (Listed { mut merged, standing, needs_fallbacks }, mut reading) = shared.on_thread(0, merge).await??;
+        if needs_fallbacks {
+            confirm_fallbacks(&self.bucket, query.any_address(), consistency, deadline).await?;
+        }
         let listed = |item: Item| ListedKey {
             address: query.address_of(&item),
             siblings: item.siblings,

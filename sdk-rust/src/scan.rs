@@ -12,9 +12,10 @@
 //! the data to arrive, for at most the operation timeout. It resumes after the last key that it returned, even if
 //! partitions have been renumbered.
 //!
-//! At level `available` it merges the lists of as many owners as are reachable, at least one and up to a majority.
-//! Fallback nodes are not queried, so keys that exist only as hints are missed until hinted handoff delivers them.
+//! At level `available`, [`fallbacks`] may take the place of all but one of a partition's owners. They list nothing, so
+//! keys that exist only as hints are missed until hinted handoff delivers them.
 
+pub(crate) mod fallbacks;
 mod listing;
 pub(crate) mod reading;
 mod window;
@@ -32,6 +33,7 @@ use dynamo::{
     ident::{KEY_BYTES_MAX, KeyName, NameError, NodeId, StoreKey, is_bucket_name},
     layout::Level,
     operation::Consistency,
+    range_read::Required,
     segment::Segment,
 };
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
@@ -196,8 +198,8 @@ impl Scan {
     /// Sets the consistency level, which determines how many owners list their keys and how each key is read. The
     /// default is the bucket's level.
     ///
-    /// [`Level::One`] is fast, but misses keys that the chosen owner lacks. [`Level::Available`] continues with the
-    /// reachable owners, and may miss keys held only by other owners or by fallback nodes.
+    /// [`Level::One`] is fast, but misses keys that the chosen owner lacks. [`Level::Available`] needs as many
+    /// nodes as a get, at least one of them an owner, and may miss keys held only by other owners or by fallback nodes.
     pub fn level(mut self, level: Level) -> Self {
         self.consistency.set_level(level);
         self
@@ -259,6 +261,7 @@ impl Scan {
         let only = (!self.all_buckets).then(|| self.bucket.name().to_owned());
         Ok(Plan {
             reading: ListingReader::new(self.bucket.clone(), only, self.values, self.consistency)?,
+            consistency: self.consistency,
             deleted: self.deleted,
             with_losers: self.with_losers,
             with_groups: self.with_groups,
@@ -266,6 +269,7 @@ impl Scan {
             segment: self.segment,
             left: self.limit,
             failed: Vec::new(),
+            confirmed_without: None,
             waits_until: None,
         })
     }
@@ -316,6 +320,7 @@ impl Stream for Scan {
 /// The options and the state of a scan.
 struct Plan {
     reading: ListingReader,
+    consistency: Consistency,
     deleted: bool,
     with_losers: bool,
     with_groups: bool,
@@ -325,6 +330,8 @@ struct Plan {
     left: usize,
     /// Nodes that have failed to respond. They are tried last, so that not every partition waits for them again.
     failed: Vec<NodeId>,
+    /// The number of `failed` nodes when fallbacks were last confirmed.
+    confirmed_without: Option<usize>,
     /// The deadline for waiting out a ring change, set when the scan finds no owner for its next page.
     waits_until: Option<Instant>,
 }
@@ -362,6 +369,28 @@ impl Plan {
         scanned
     }
 
+    /// Whether it may meet strong keys, and reads them from a majority of their owners.
+    fn reads_strong_keys(&self) -> bool {
+        let ListingReader { only, layout, .. } = &self.reading;
+        let has_strong = only.as_ref().map_or_else(|| layout.has_strong_bucket(), |name| layout.is_strong(name));
+        has_strong && self.reading.required() == Required::Majority && !self.deleted && !self.with_losers
+    }
+
+    /// Fails unless a get in this partition finds enough nodes. That is checked again only if another node has failed.
+    async fn confirm_fallbacks(&mut self, partition: u32) -> Result<(), Error> {
+        if self.confirmed_without != Some(self.failed.len()) {
+            let ListingReader { bucket, only, layout, .. } = &self.reading;
+            let address = fallbacks::address_in(layout, bucket.name(), partition);
+            // A scan of all buckets does not use the level of any one.
+            let level = self.consistency.level.or(only.is_none().then_some(Level::Available));
+            let (consistency, until) =
+                (Consistency { level, ..self.consistency }, deadline::after(bucket.defaults().timeout));
+            fallbacks::confirm_fallbacks(bucket, address, consistency, until).await?;
+            self.confirmed_without = Some(self.failed.len());
+        }
+        Ok(())
+    }
+
     fn note_reply(&mut self, node: NodeId, reply: &Result<ScanPage, ScanPageError>) {
         if reply.as_ref().is_err_and(|error| error.reason == ScanPageErrorReason::Other) && !self.failed.contains(&node)
         {
@@ -375,6 +404,7 @@ impl Plan {
         partition: u32,
         cursor: Bytes,
         limit: u32,
+        with_dead: bool,
     ) -> BoxFuture<'static, Result<ScanPage, ScanPageError>> {
         let ListingReader { bucket, only, layout, .. } = &self.reading;
         let question = Question {
@@ -382,7 +412,7 @@ impl Plan {
             partition,
             cursor,
             limit,
-            with_tombstones: self.deleted,
+            with_tombstones: self.deleted || with_dead,
             prefix: self.prefix.clone(),
             with_groups: self.with_groups,
         };

@@ -25,12 +25,14 @@ pub struct Skipped {
 }
 
 impl Skipped {
-    /// Adds an item, unless a get of it would find nothing.
+    /// Counts an item, unless a get of it would find nothing. Owners must also agree on the deletes of a strong bucket,
+    /// because only then were they chosen.
     pub fn add(&mut self, sort_key: &[u8], object: &Object, rule: ConflictRule, now: u64) {
-        if object.siblings(rule, now).is_empty() {
+        let is_found = !object.siblings(rule, now).is_empty();
+        if !is_found && rule != ConflictRule::Strong {
             return;
         }
-        self.count += 1;
+        self.count += u32::from(is_found);
         if bug::is_on(Bug::SkipComparesCounts) {
             return;
         }

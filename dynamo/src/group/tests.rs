@@ -299,3 +299,32 @@ fn skipped_items_count_only_if_all_owners_have_the_same_ones() {
         assert_eq!(agreed(&[None, Some("abd")]), None, "an older node does not skip");
     });
 }
+
+#[test]
+fn an_item_that_no_listed_owner_has_a_value_of_is_read_unless_they_agree_on_its_delete() {
+    let query = Query { with_dead: true, ..query(2) };
+    let candidates = |digests: [[u128; 2]; 2]| {
+        let mut merge = Merge::new(&query);
+        let deleted = [stored(b"a", State::Deleted), stored(b"b", State::Expired), stored(b"c", State::Live)];
+        for (records, digests) in [&deleted[..], &deleted[1..]].into_iter().zip(digests) {
+            let mut list = select(&query, records);
+            list.items.iter_mut().zip(digests).for_each(|(item, digest)| item.digest = digest);
+            merge.add(list);
+        }
+        let merged = merge.finish();
+        assert_eq!(merged.next(0), Some("b".into()));
+        merged.items.into_iter().map(|item| item.sort_key).collect::<Vec<_>>()
+    };
+    assert_eq!(candidates([[1, 2], [2, 0]]), ["a"]);
+    assert_eq!(candidates([[1, 2], [3, 0]]), ["a", "b"]);
+    assert_eq!(candidates([[0, 0], [0, 0]]), ["a", "b"]);
+}
+
+#[test]
+fn owners_that_skip_a_strong_group_must_agree_on_its_deletes() {
+    let (key, bytes) = stored(b"a", State::Deleted);
+    let mut skipped = Skipped::default();
+    skipped.add(b"a", &record::decode(&key, &bytes.into()).unwrap().object, ConflictRule::Strong, NOW);
+    assert_eq!(skipped.count, 0);
+    assert_ne!(skipped, Skipped::default());
+}

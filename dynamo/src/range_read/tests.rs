@@ -111,6 +111,17 @@ fn an_available_read_accepts_one_owner_if_the_others_are_unavailable() {
 }
 
 #[test]
+fn an_available_read_without_a_majority_needs_fallbacks() {
+    let mut read = RangeRead::new(0..3, Required::Available, |_| ());
+    let needs = [0, 1].map(|owner| {
+        read.on_failure(owner, Cause::Unavailable);
+        while read.next_needed().is_some() {}
+        read.needs_fallbacks()
+    });
+    assert_eq!(needs, [false, true]);
+}
+
+#[test]
 fn suspects_are_asked_last_and_requeued_owners_after_them() {
     let mut read = RangeRead::new(0..4, Required::Count(2), |owner| *owner == 0);
     assert!(from_fn(|| read.next_needed()).eq([1, 2]));

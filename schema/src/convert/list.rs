@@ -43,6 +43,7 @@ pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, 
         reverse: wire.get_reverse(),
         by_score: wire.get_by_score(),
         skip: wire.get_skip() as usize,
+        with_dead: false,
         detail: match (wire.get_with_results(), wire.get_with_values()) {
             (false, _) => Detail::Digest,
             (true, false) => Detail::Versions,

@@ -2,6 +2,9 @@
 //! Cassandra partition). It queries as many owners concurrently as the consistency level requires, and one more for
 //! each that fails, is slow or has unreadable records.
 //!
+//! In a strong bucket, the lists of a majority can all lack a live item ([`Query::with_dead`]). So all owners are asked,
+//! and if one does not answer promptly, a majority lists its deleted items too.
+//!
 //! During a rebalance, owners that are still receiving the partition reject the request, as do nodes whose layout names
 //! different owners. If too few remain, the listing restarts after a pause, with the newest layout.
 
@@ -37,21 +40,34 @@ const HEDGE_AFTER: Duration = Duration::from_millis(50);
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Merges the listings of enough owners, or fails by the deadline. For a ranking (a group ordered by score), also
-/// returns the counts that one owner reported.
+/// The merged lists of the owners that answered.
+pub(super) struct Listed {
+    pub(super) merged: Merged,
+    /// For a ranking (a group ordered by score): the counts of the most preferred of those owners.
+    pub(super) standing: Standing,
+    /// See [`RangeRead::needs_fallbacks`].
+    pub(super) needs_fallbacks: bool,
+}
+
+/// Merges the listings of enough owners, or fails by the deadline.
 pub(super) async fn merge(
     driver: &Rc<Driver>,
     reading: &mut ListingReader,
     query: &Query,
     deadline: Instant,
-) -> Result<(Merged, Standing), Error> {
+) -> Result<Listed, Error> {
     let config = &reading.bucket.handle().shared.config;
     let mut attempts_left = if config.fail_fast { 1 } else { config.attempts_max.unwrap_or(u32::MAX) };
     let mut pause = PAUSE_FIRST;
     loop {
         reading.follow_layout()?;
-        let failures = match round(driver, reading, query, deadline).await {
-            Ok(merged) => return Ok(merged),
+        let with_dead = reading.layout.is_strong(&query.bucket) && !query.by_score;
+        if with_dead && let Ok(listed) = round(driver, reading, query, Required::All, deadline).await {
+            return Ok(listed);
+        }
+        let query = Query { with_dead, ..query.clone() };
+        let failures = match round(driver, reading, &query, reading.required(), deadline).await {
+            Ok(listed) => return Ok(listed),
             Err(failures) => failures,
         };
         attempts_left = attempts_left.saturating_sub(1);
@@ -72,21 +88,27 @@ pub(super) async fn merge(
     }
 }
 
-/// Asks each owner at most once.
+/// Asks each owner at most once. If more are `required` than the level needs, it gives up as soon as one is missing.
 async fn round<'r>(
     driver: &Rc<Driver>,
     reading: &'r ListingReader,
     query: &Query,
+    required: Required,
     deadline: Instant,
-) -> Result<(Merged, Standing), Vec<ScanPageError>> {
+) -> Result<Listed, Vec<ScanPageError>> {
     let layout = &reading.layout;
     let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
     let owners = owners.filter_map(|owner| layout.member(owner));
-    let mut read = RangeRead::new(owners, reading.required(), |owner| !driver.is_usable(owner.id))
+    let mut read = RangeRead::new(owners, required, |owner| !driver.is_usable(owner.id))
         .without(|owner| owner.state == MemberState::Lost);
+    let (is_optional, began) = (required != reading.required(), Instant::now());
+    let preferred: Vec<&Member> = read.spares().collect();
+    if is_optional && preferred.iter().any(|owner| !driver.is_usable(owner.id)) {
+        return Err(Vec::new());
+    }
     // At a level that accepts fewer listings, the wait for the others must leave time to read the items.
-    let left = deadline.saturating_duration_since(Instant::now());
-    let until = if reading.required() == Required::Available { deadline - left / 2 } else { deadline };
+    let left = deadline.saturating_duration_since(began);
+    let until = if required == Required::Available { deadline - left / 2 } else { deadline };
     let detail = Cell::new(query.detail);
     let ask = async |owner: &'r Member| {
         // Only the first owner is asked for the items' results.
@@ -96,13 +118,20 @@ async fn round<'r>(
     };
     let mut asked: FuturesUnordered<_> = iter::from_fn(|| read.next_needed()).map(&ask).collect();
     let (mut merge, mut failures) = (Merge::new(query), Vec::new());
-    let (mut answered, mut standing) = (Vec::new(), None);
+    let (mut answered, mut standings) = (Vec::new(), Vec::new());
     while !read.has_quorum() {
-        let can_hedge = read.spares().next().is_some();
-        let reply = if can_hedge { timeout(HEDGE_AFTER, asked.next()).await } else { Ok(asked.next().await) };
+        let patience = match is_optional {
+            true => (!answered.is_empty()).then(|| HEDGE_AFTER + began.elapsed()),
+            false => read.spares().next().map(|_| HEDGE_AFTER),
+        };
+        let reply = match patience {
+            Some(patience) => timeout(patience, asked.next()).await,
+            None => Ok(asked.next().await),
+        };
         if let Ok(reply) = reply {
             let Some((owner, list)) = reply else { break };
-            standing = standing.or(list.as_ref().ok().and_then(|list| list.standing));
+            let place = preferred.iter().position(|other| other.id == owner.id);
+            standings.extend(list.as_ref().ok().and_then(|list| Some((place, list.standing?))));
             let added = list.and_then(|list| if merge.add(list) { Ok(()) } else { Err(damaged(&owner.name).into()) });
             let Err(failure) = added else {
                 read.on_answer(owner);
@@ -111,6 +140,9 @@ async fn round<'r>(
             };
             read.on_failure(owner, cause(&failure));
             failures.push(failure);
+        }
+        if is_optional {
+            return Err(failures);
         }
         asked.extend(read.next_spare(|_| true).map(&ask));
     }
@@ -125,7 +157,8 @@ async fn round<'r>(
         item.result.take_if(|_| !read.has_quorum());
         item.result.iter_mut().for_each(|result| result.receipt = receipt.clone());
     }
-    Ok((merged, standing.unwrap_or_default()))
+    let standing = standings.into_iter().min_by_key(|(place, _)| *place).unwrap_or_default().1;
+    Ok(Listed { merged, standing, needs_fallbacks: read.needs_fallbacks() })
 }
 
 /// Drops the results that can't be used. Fails if the node ignored that this is a ranking.

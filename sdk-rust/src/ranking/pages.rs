@@ -110,10 +110,10 @@ impl Ranking {
         }
     }
 
-    /// Asks one owner, because counts can't be merged. The first is preferred: it coordinates the writes.
+    /// Takes the counts of one of the owners that the level needs, because counts can't be merged. The first is
+    /// preferred: it coordinates the writes.
     async fn standing(&self, start: Bytes, deadline: Instant) -> Result<Standing, Error> {
-        let list = if self.0.is_strong() { self.0.list() } else { self.0.list().r(1) };
-        Ok(list.part(&mut Query { start, ..self.query(1)? }, deadline).await?.standing)
+        Ok(self.0.list().part(&mut Query { start, ..self.query(1)? }, deadline).await?.standing)
     }
 
     fn query(&self, limit: usize) -> Result<Query, Error> {

@@ -4,6 +4,9 @@
 //! owner fails, and when it has records that fail their checksums. Such a *gap* may hide a key that no other owner has,
 //! so an owner counts toward the consistency level only for pages without gaps.
 //!
+//! A majority of the owners can hold no value of a strong key that still has one ([`dynamo::group::Query::with_dead`]).
+//! So strong keys are listed by all owners, or if one of them fails, together with the deleted keys.
+//!
 //! Pages may be prefetched long before they are needed. A failed prefetch only changes which owners are preferred,
 //! because the owner may have recovered by the time the scan needs the page.
 
@@ -14,7 +17,7 @@ use dynamo::{
     ident::{NodeId, StoreKey, user_key},
     layout::View,
     operation::Address,
-    range_read::{Cause, RangeRead},
+    range_read::{Cause, RangeRead, Required},
     segment::Segment,
 };
 use futures_util::{FutureExt, future::BoxFuture};
@@ -36,6 +39,10 @@ pub(super) struct PartitionListing {
     number: u32,
     bits: u8,
     owners: RangeRead<NodeId>,
+    /// Whether all owners are asked although the level needs fewer.
+    asks_all: bool,
+    /// Whether the owners also list deleted and expired keys.
+    with_dead: bool,
     /// One key list for each owner that is being queried.
     lists: Vec<OwnerList>,
     /// Owners that have failed to send a page without gaps. No pages are prefetched from them.
@@ -82,14 +89,19 @@ impl PartitionListing {
 
     fn open(plan: &Plan, number: u32, after: Option<StoreKey>, avoided: Vec<NodeId>) -> Self {
         let layout = &plan.reading.layout;
-        let nodes = layout.owners(number).filter_map(|node| Some(layout.member(node)?.id));
+        let nodes: Vec<_> = layout.owners(number).filter_map(|node| Some(layout.member(node)?.id)).collect();
         let removed =
             || layout.owners(number).filter(|it| layout.is_force_removed(*it)).filter_map(|it| layout.member(it));
-        let mut owners =
-            RangeRead::new(nodes, plan.reading.required(), |node| (plan.failed.contains(node), avoided.contains(node)))
-                .without(|node| removed().any(|member| member.id == *node));
+        let read = |required| {
+            RangeRead::new(nodes.iter().copied(), required, |node| (plan.failed.contains(node), avoided.contains(node)))
+                .without(|node| removed().any(|member| member.id == *node))
+        };
+        let is_sound = |node: NodeId| !plan.failed.contains(&node) && !avoided.contains(&node);
+        let asks_all = plan.reads_strong_keys() && read(Required::All).spares().all(is_sound);
+        let with_dead = plan.reads_strong_keys() && !asks_all;
+        let mut owners = read(if asks_all { Required::All } else { plan.reading.required() });
         let lists = iter::from_fn(|| owners.next_needed()).map(|node| OwnerList::new(node, after)).collect();
-        Self { number, bits: layout.partition_bits, owners, lists, avoided, after }
+        Self { number, bits: layout.partition_bits, owners, asks_all, with_dead, lists, avoided, after }
     }
 
     /// Returns a new listing that resumes after the last returned key, with the plan's current layout.
@@ -128,14 +140,15 @@ impl PartitionListing {
     /// Requests a page of up to `limit` keys for each list that needs one, without waiting.
     pub(super) fn request_pages(&mut self, plan: &Plan, limit: u32) {
         let is_sound = |node: NodeId| !plan.failed.contains(&node) && !self.avoided.contains(&node);
-        if self.lists.iter().any(|list| list.needs_page() && !is_sound(list.node)) && self.owners.spares().any(is_sound)
+        if self.lists.iter().any(|list| list.needs_page() && !is_sound(list.node))
+            && (self.asks_all || self.owners.spares().any(is_sound))
         {
             // All lists start again, so that no owner counts twice for the same keys.
             *self = Self::open(plan, self.number, self.after, mem::take(&mut self.avoided));
         }
         for list in &mut self.lists {
             if list.needs_page() && list.request.is_none() && !self.avoided.contains(&list.node) {
-                let mut request = plan.ask(list.node, self.number, list.cursor.clone(), limit);
+                let mut request = plan.ask(list.node, self.number, list.cursor.clone(), limit, self.with_dead);
                 // The first poll hands it to the I/O thread.
                 list.request = Some(poll_once(&mut request).map_or(request, |reply| ready(reply).boxed()));
             }
@@ -172,7 +185,17 @@ impl PartitionListing {
                     self.lists[at].take(page, plan);
                     at += 1;
                 }
-                Err(_) if self.owners.can_complete() => drop(self.lists.remove(at)),
+                Err(_) if self.asks_all => {
+                    *self = Self::open(plan, self.number, self.after, mem::take(&mut self.avoided));
+                    break;
+                }
+                Err(failure) if self.owners.can_complete() => {
+                    if self.owners.needs_fallbacks() {
+                        let may_pass = failure.may_pass();
+                        plan.confirm_fallbacks(self.number).await.map_err(|error| Interrupted { may_pass, error })?;
+                    }
+                    self.lists.remove(at);
+                }
                 Err(failure) => {
                     let may_pass = failure.may_pass();
                     return Err(Interrupted { may_pass, error: failure.error(plan, self.number) });
@@ -192,8 +215,10 @@ impl PartitionListing {
             failure.with_gaps.clear();
             while let Some(node) = current.take().or_else(|| self.owners.next_needed()) {
                 list.node = node;
-                let request =
-                    list.request.take().unwrap_or_else(|| plan.ask(node, self.number, list.cursor.clone(), limit));
+                let request = list
+                    .request
+                    .take()
+                    .unwrap_or_else(|| plan.ask(node, self.number, list.cursor.clone(), limit, self.with_dead));
                 let reply = request.await;
                 plan.note_reply(node, &reply);
                 if !reply.as_ref().is_ok_and(|page| page.unreadable == 0) && !self.avoided.contains(&node) {
@@ -264,6 +289,8 @@ impl OwnerList {
     fn take(&mut self, mut page: ScanPage, plan: &Plan) {
         // Nodes before release 0.2.0 ignore the prefix.
         page.keys.retain(|key| user_key(&key.bucket, &key.key).starts_with(&plan.prefix));
+        let is_strong = |bucket: &[u8]| str::from_utf8(bucket).is_ok_and(|name| plan.reading.layout.is_strong(name));
+        page.keys.retain(|key| key.siblings > 0 || plan.deleted || is_strong(&key.bucket));
         let is_past_segment = page.cursor[..].try_into().is_ok_and(|key| !plan.segment.contains(&StoreKey(key).id()));
         self.finished = page.cursor.is_empty() || is_past_segment;
         self.cursor = page.cursor;

@@ -76,11 +76,14 @@ impl Coordinator {
         let (shared, layout) = (&self.shared, self.shared.layout());
         let settled = layout.settled_view(layout.partition(&address.store_key.id()));
         let rule = start::bucket_properties(address, shared).conflict_rule;
-        if view != Some(settled) || layout.is_strong(address.name().bucket) {
+        // A delete that a majority has accepted was chosen.
+        let is_strong = layout.is_strong(address.name().bucket);
+        if view != Some(settled) || is_strong && (item.siblings > 0 || !record::is_accepted(record)) {
             return;
         }
         item.digest = summary.digest;
         if detail != Detail::Digest
+            && !is_strong
             && let Some(object) = record::read_versions(address, record)
         {
             let context = token::seal_object(&shared.config.token_key, &address.store_key, &object);

@@ -77,7 +77,9 @@ struct IndexWalk {
 
 impl GroupWalk {
     pub fn new(query: Query, now: u64) -> Self {
-        let source = Source::Index(IndexWalk::default());
+        // An index has only live items.
+        let source =
+            if query.with_dead { Source::Records { after: None } } else { Source::Index(IndexWalk::default()) };
         Self { selection: Selection::new(query, now), source, visited: 0, unreadable: Vec::new() }
     }
 
@@ -101,7 +103,7 @@ impl GroupWalk {
         })?;
         chunk.unreadable.iter().for_each(|_| self.selection.note_unreadable());
         self.unreadable.extend(chunk.unreadable);
-        if self.visited >= INDEXED_RECORDS_MIN && self.unreadable.is_empty() {
+        if self.visited >= INDEXED_RECORDS_MIN && self.unreadable.is_empty() && !self.selection.query().with_dead {
             shard.request(Job::review(Scope::Group(bits)));
         }
         self.source = Source::Records { after: chunk.next };

@@ -96,7 +96,7 @@ impl World {
         let (start, end) = (bound(), bound());
         let (reverse, limit) = (random.chance(500), *random.pick(&[1, 2, 3, 100]));
         let (bucket, group, detail) = (bucket.to_owned(), Bytes::from(group), Detail::Values);
-        self.begin_page(client, Query { bucket, group, start, end, reverse, limit, by_score: false, skip: 0, detail });
+        self.begin_page(client, Query { bucket, group, start, end, reverse, limit, detail, ..Query::default() });
     }
 
     fn begin_page(&mut self, client: usize, query: Query) {

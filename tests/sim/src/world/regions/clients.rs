@@ -142,19 +142,8 @@ impl MultiRegionWorld {
 
     /// Merges the lists of a majority. An item that they agree on, or leave out, is judged as a read at `quorum`.
     fn list_group(&self, ring: usize) {
-        let (bucket, group, (start, end)) =
-            (self.regions.plain_bucket().to_owned(), Regions::GROUP.into(), Default::default());
-        let query = Query {
-            bucket,
-            group,
-            start,
-            end,
-            reverse: false,
-            limit: 100,
-            by_score: false,
-            skip: 0,
-            detail: Detail::Values,
-        };
+        let (bucket, group) = (self.regions.plain_bucket().to_owned(), Regions::GROUP.into());
+        let query = Query { bucket, group, limit: 100, detail: Detail::Values, ..Query::default() };
         let items = || (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain);
         let (world, mut merge) = (self.ring(ring), Merge::new(&query));
         let owners = items().next().map_or(&[][..], |key| world.oracle.owners(key));
