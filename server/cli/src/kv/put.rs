@@ -109,6 +109,8 @@ impl Put {
                 (Some(expected), expires_at) => {
                     let now = SystemTime::UNIX_EPOCH + Duration::from_millis(client::cluster_ms());
                     let left = expires_at.map(|time| time.duration_since(now).unwrap_or_default());
+                    // A time in the past expires the value at once, but a TTL of zero is refused.
+                    let left = left.map(|left| left.max(Duration::from_millis(1)));
                     let bucket = connection.bucket(Key::from(&address), self.replicas.consistency());
                     let bucket = self.ttl.or(left).into_iter().fold(bucket, Bucket::ttl);
                     bucket.compare_and_set(address.key.clone(), expected, value).await?
