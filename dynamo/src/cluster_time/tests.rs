@@ -143,7 +143,7 @@ fn a_node_that_starts_with_a_wrong_clock_waits_for_two_peers() {
             for error in [HOUR, -HOUR, 501, -1_800_000_000_000] {
                 let mut node = Node::start(2, error);
                 node.ping(1, 0);
-                assert_eq!(node.error(), None);
+                assert!(node.time.waits_until(node.now.tick).is_some());
                 node.ping(2, 0);
                 assert_eq!((node.error(), node.time.offset_ms()), (Some(0), error));
             }

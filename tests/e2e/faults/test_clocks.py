@@ -343,7 +343,7 @@ def test_a_node_that_restarts_with_a_wrong_clock_borrows_the_time_of_its_only_pe
 
 
 @pytest.mark.parametrize("offset", [HOUR, -HOUR])
-def test_two_nodes_that_start_with_different_clocks_serve_only_what_both_decide_alike(ring: Region, offset: int) -> None:
+def test_two_nodes_with_a_disputed_time_serve_what_both_clocks_decide_alike(ring: Region, offset: int) -> None:
     wrong, right, down = ring.nodes
     plain = ring.db.bucket("plain", level="all")
     plain.put("lasting", "value", ttl=YEAR)
@@ -373,11 +373,13 @@ def test_two_nodes_that_start_with_different_clocks_serve_only_what_both_decide_
         lambda: hasty.bucket("plain").get("in doubt"),
         lambda: hasty.bucket("plain").set("expiring").add("milk"),
         lambda: hasty.bucket("plain").put("session", "value", ttl=TTL_SECONDS),
-        lambda: hasty.bucket("strong").lock("lock", ttl=TTL_SECONDS),
         lambda: list(hasty.bucket("plain").scan()),
     ):
         with pytest.raises(QuorateError, match="clocks differ"):
             call()
+    with pytest.raises(QuorateError) as raised:
+        hasty.bucket("strong").lock("lock", ttl=TTL_SECONDS)
+    assert raised.value.code == "unavailable"
 
     down.start()
     for node in (wrong, right):

@@ -20,7 +20,8 @@ from quorate._adapter import Storage
 NODE_PROGRAM = """
 const load = require('node:module').createRequire(`${process.env.QUORATE_NODE_PACKAGE}/`);
 const db = load('quorate').Client.lazy(process.env.QUORATE_URL);
-const cache = new (load('quorate/keyv').KeyvQuorate)(db, { bucket: 'cache', conflictRule: 'siblings', strictWrites: true });
+const options = { bucket: 'cache', conflictRule: 'siblings', strictWrites: true };
+const cache = new (load('quorate/keyv').KeyvQuorate)(db, options);
 db.ensureBucket('orders', { level: 'each_quorum' })
   .catch((error) => console.error(error.message))
   .then(() => db.ensureBucket('orders', { level: 'quorum' }))
