@@ -1,4 +1,5 @@
-//! Writes the files of a backup in a folder. They hold all data, so only the folder's owner and group get access.
+//! Writes the files of a backup in a folder. They hold all data, so only the folder's owner gets access, and its
+//! group if the folder has the setgid bit.
 
 use std::{
     fs::{self, DirBuilder, File, Metadata, Permissions},
@@ -44,8 +45,7 @@ pub(crate) fn open_lock(root: &Path) -> io::Result<File> {
 }
 
 fn create_folder(path: &Path, root: &Metadata) -> io::Result<()> {
-    let group_bits = if root.mode() & SETGID == 0 { 0 } else { root.mode() & GROUP_BITS };
-    DirBuilder::new().recursive(true).mode(0o700 | group_bits).create(path)?;
+    DirBuilder::new().recursive(true).mode(0o700 | group_bits(root)).create(path)?;
     let folder = File::open(path)?;
     // The folder may have inherited the group. A `chmod` by a user outside that group would clear the setgid bit.
     let own = folder.metadata()?;
@@ -66,6 +66,11 @@ fn create(path: &Path, root: &Metadata) -> io::Result<File> {
 fn share(file: &File, root: &Metadata, mode: u32) {
     drop(fchown(file, Some(root.uid()), Some(root.gid())).or_else(|_| fchown(file, None, Some(root.gid()))));
     if file.metadata().is_ok_and(|own| own.gid() == root.gid()) {
-        drop(file.set_permissions(Permissions::from_mode(mode & (root.mode() | !GROUP_BITS))));
+        drop(file.set_permissions(Permissions::from_mode(mode & (group_bits(root) | !GROUP_BITS))));
     }
+}
+
+/// The access that the root folder passes on to its group. Without the setgid bit, its mode may be just the umask's.
+fn group_bits(root: &Metadata) -> u32 {
+    if root.mode() & SETGID == 0 { 0 } else { root.mode() & GROUP_BITS }
 }

@@ -15,6 +15,7 @@ mod load;
 mod lock;
 mod pipeline;
 mod prefix;
+mod private_file;
 mod put;
 mod source;
 mod state;

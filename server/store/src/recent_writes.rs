@@ -5,7 +5,8 @@
 //! restart leaves no gap. After a crash there is no file, and a new log begins.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Instant,
@@ -119,7 +120,9 @@ impl RecentWrites {
         self.lock().encode(&mut bytes);
         let sum = checksum(&bytes, positions);
         bytes.extend(sum);
-        if let Err(error) = fs::write(&path, bytes) {
+        if let Err(error) =
+            filesystem::private_file().truncate(true).open(&path).and_then(|mut file| file.write_all(&bytes))
+        {
             tracing::warn!(%error, "could not save the watch log; watches will treat this shutdown as a crash");
             // A part of it would only take up space, and the next start deletes it if this fails.
             let _ = fs::remove_file(&path);

@@ -6,7 +6,7 @@
 //! acknowledged.
 
 use std::{
-    fs::{File, OpenOptions},
+    fs::File,
     io::{self, BufWriter, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
     sync::Arc,
@@ -32,6 +32,7 @@ use store::{OpenError, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, Store, StoreConfig};
 use super::{
     bulk::{self, RetryPolicy},
     pipeline::{self, StopSignal},
+    private_file,
     state::StateFile,
     unreplicated,
 };
@@ -316,7 +317,7 @@ impl Dump {
             return Ok(Output { out: BufWriter::new(Box::new(io::stdout())), bytes: 0 });
         };
         let open = || -> io::Result<File> {
-            let mut file = OpenOptions::new().create(true).truncate(start.bytes == 0).write(true).open(path)?;
+            let mut file = private_file::open(File::options().truncate(start.bytes == 0), path)?;
             if file.metadata()?.len() < start.bytes {
                 return Err(io::Error::other(
                     "the file is shorter than when the dump was interrupted; start again without --resume",

@@ -25,6 +25,7 @@ use tokio::{
 
 use super::{
     prefix::Prefix,
+    private_file,
     source::{Extent, Item, Source},
 };
 use crate::{
@@ -289,12 +290,7 @@ impl Rejects {
     /// Appends to `path`, or only writes to standard error.
     pub(super) fn open(path: Option<&Path>, append: bool) -> Result<Self, CommandError> {
         let open = |path| {
-            std::fs::OpenOptions::new()
-                .create(true)
-                .write(true)
-                .append(append)
-                .truncate(!append)
-                .open(path)
+            private_file::open(std::fs::File::options().append(append).truncate(!append), path)
                 .map_err(|error| CommandError::file("write", path, &error))
         };
         Ok(Self { file: path.map(open).transpose()?.map(std::io::BufWriter::new), of: None, count: 0 })

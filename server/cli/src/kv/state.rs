@@ -10,6 +10,7 @@ use dynamo::ident::Id;
 use import::Position;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::private_file;
 use crate::exit::CommandError;
 
 /// Number of bytes before the resume position that are compared with the earlier run's, to detect changed input.
@@ -31,7 +32,7 @@ impl StateFile {
     /// Whether the state file can be written. Input data is often in read-only folders.
     pub(super) fn is_writable(&self) -> bool {
         let new = Self::next_to(&self.path, ".new").path;
-        File::create(&new).and_then(|_| fs::remove_file(&new)).is_ok()
+        private_file::create(&new).and_then(|_| fs::remove_file(&new)).is_ok()
     }
 
     pub(super) fn read<S: DeserializeOwned>(&self) -> Result<Option<S>, CommandError> {
@@ -59,7 +60,7 @@ impl StateFile {
     pub(super) fn write(&self, state: &impl Serialize) -> Result<(), CommandError> {
         let new = Self::next_to(&self.path, ".new").path;
         let written = || -> io::Result<()> {
-            let mut file = File::create(&new)?;
+            let mut file = private_file::create(&new)?;
             serde_json::to_writer(&mut file, state)?;
             file.write_all(b"\n")?;
             fs::rename(&new, &self.path)

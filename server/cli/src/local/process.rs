@@ -6,7 +6,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom},
     net::{SocketAddr, TcpStream},
-    os::unix::process::CommandExt,
+    os::unix::{fs::OpenOptionsExt, process::CommandExt},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
@@ -207,6 +207,7 @@ pub(super) fn spawn(files: &NodeFiles, arguments: &[String]) -> Result<Child, Co
     let log = OpenOptions::new()
         .append(true)
         .create(true)
+        .mode(0o600)
         .open(&files.log)
         .map_err(|error| CommandError::file("write", &files.log, &error))?;
     let mut command = Command::new(&executable);

@@ -2,7 +2,7 @@
 //! proceed.
 
 use std::{
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
@@ -59,7 +59,7 @@ impl Ballast {
         }
         state.tried = Some(Instant::now());
         let take = || {
-            let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
+            let file = filesystem::private_file().open(&self.path)?;
             let held = filesystem::occupied_bytes(&file);
             let bytes = (filesystem::available_bytes(&file).saturating_add(held) / 16).min(BALLAST_BYTES_MAX);
             if held < bytes {

@@ -4,12 +4,13 @@
 //! the error message.
 
 use std::{
-    fs::{File, OpenOptions, TryLockError},
+    fs::{File, TryLockError},
     io::{Read, Seek, Write},
     path::Path,
     process,
 };
 
+use super::filesystem;
 use crate::error::OpenError;
 
 /// The name of the lock file inside a data directory.
@@ -25,11 +26,8 @@ impl Lock {
     /// Takes the lock of a directory; the error names the process that holds it.
     pub(crate) fn take(directory: &Path) -> Result<Self, OpenError> {
         let path = directory.join(LOCK_FILE);
-        let mut file = OpenOptions::new()
+        let mut file = filesystem::private_file()
             .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
             .open(&path)
             .map_err(OpenError::io(&path, "could not open the lock file"))?;
         match journal::lock_file(&file) {

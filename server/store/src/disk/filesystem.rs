@@ -1,7 +1,13 @@
 //! Helpers for the file system under a data directory: checking its type, measuring and reserving space, and making
 //! changes durable.
 
-use std::{fs::File, io, ops::Range, os::unix::fs::MetadataExt, path::Path};
+use std::{
+    fs::{DirBuilder, File, OpenOptions},
+    io::{self, Write},
+    ops::Range,
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    path::Path,
+};
 
 #[cfg(target_os = "linux")]
 use rustix::fs::{Advice, IFlags};
@@ -227,12 +233,25 @@ pub(crate) fn sync_parents(directory: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
+/// Creates a folder and its missing parents, for the node's own user only.
+pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Options that open a file for writing, or create it for the node's own user only.
+pub(crate) fn private_file() -> OpenOptions {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    options
+}
+
 /// Writes a small file so that after a crash it exists completely or not at all.
 pub(crate) fn write_durably(path: &Path, text: &str) -> Result<(), OpenError> {
     let temporary = path.with_extension("new");
     let write = || {
-        std::fs::write(&temporary, text)?;
-        File::open(&temporary)?.sync_all()?;
+        let mut file = private_file().truncate(true).open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
         std::fs::rename(&temporary, path)
     };
     write().map_err(OpenError::io(path, "could not write the file"))?;

@@ -1,11 +1,6 @@
 //! Opens and creates LMDB environments and their tables, which [`super::schema`] describes.
 
-use std::{
-    fs::{self, File},
-    os::unix::fs::MetadataExt,
-    path::Path,
-    sync::Arc,
-};
+use std::{fs::File, os::unix::fs::MetadataExt, path::Path, sync::Arc};
 
 use heed::{CommitOrAbort, Env, EnvFlags, EnvOpenOptions, WithoutTls, types};
 
@@ -19,7 +14,10 @@ use super::{
     schema::{BLOCKS, CHANGES, DATA_FILE, METADATA, METADATA_IN_BLOCKS, PARTITIONS, RECORDS, TREES, Table},
     traits::{Journalled, Reopen},
 };
-use crate::error::{OpenError, PageError};
+use crate::{
+    disk::filesystem,
+    error::{OpenError, PageError},
+};
 
 /// Map sizes are rounded to this multiple of every page size, because LMDB requires whole pages.
 const MAP_ROUND_BYTES: u64 = 64 << 10;
@@ -216,7 +214,7 @@ fn open_environment(
     map_bytes: u64,
     flags: EnvFlags,
 ) -> Result<(Env<WithoutTls>, Arc<FileState>), OpenError> {
-    fs::create_dir_all(directory).map_err(OpenError::io(directory, "could not create the directory"))?;
+    filesystem::create_folder(directory).map_err(OpenError::io(directory, "could not create the directory"))?;
     let path = directory.join(DATA_FILE);
     let mut findings = Findings::default();
     let mut least_map_bytes = 0;

@@ -19,6 +19,7 @@ use dynamo::{ident::StoreKey, tick::Tick};
 
 use crate::{
     bug::{self, Bug},
+    disk::filesystem,
     lmdb::metadata::{encode_metadata, metadata_content},
     wall_clock::{tick, wall_ms},
 };
@@ -131,7 +132,7 @@ impl ScrubProgress {
             state.age.get_or_insert(Age { since_wall_ms: wall_ms(), earlier_uptime_ms: None, since_tick: tick() });
             state.encode()
         };
-        let file = File::options().write(true).create(true).truncate(false).open(&self.path);
+        let file = filesystem::private_file().open(&self.path);
         let saved = file.and_then(|file| file.write_all_at(&bytes, 0));
         let was_failing = self.is_save_failing.swap(saved.is_err(), Ordering::Relaxed);
         if let Err(error) = saved
