@@ -5,7 +5,7 @@ use std::{
     fmt::Debug,
     fs::{self, DirBuilder, File, TryLockError},
     io,
-    os::unix::fs::{DirBuilderExt, FileExt},
+    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -21,7 +21,7 @@ use rustix::{
     io::{Errno, retry_on_intr},
 };
 
-use super::error::JournalError;
+use super::{error::JournalError, placement::check_in_place};
 
 /// The storage for a journal's segment files. Only one journal may use it at a time.
 pub trait Disk {
@@ -47,6 +47,9 @@ pub trait Disk {
 
     /// Deletes a file durably.
     fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Fails unless opening `name` would give `file`.
+    fn check(&self, name: &str, file: &Self::File) -> io::Result<()>;
 }
 
 /// A file whose length never changes.
@@ -174,7 +177,8 @@ impl Disk for Folder {
     fn create(&self, name: &str, head: &[u8], bytes: u64) -> io::Result<File> {
         let unfinished = self.path(UNFINISHED);
         let create = || -> io::Result<File> {
-            let file = File::options().read(true).write(true).create(true).truncate(true).open(&unfinished)?;
+            let file =
+                File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
             match retry_on_intr(|| fallocate(&file, FallocateFlags::empty(), 0, bytes)) {
                 // Writing takes the space, too, only later and in more pieces.
                 Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
@@ -209,6 +213,10 @@ impl Disk for Folder {
     fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.path(name))?;
         self.handle.sync_all()
+    }
+
+    fn check(&self, name: &str, file: &File) -> io::Result<()> {
+        check_in_place(&self.path(name), file)
     }
 }
 

@@ -39,6 +39,11 @@ pub enum JournalError {
          Nothing was changed; keep a copy, check the disk, and treat all data covered by this journal as lost"
     )]
     Damaged { path: PathBuf, offset: u64 },
+    #[error(
+        "{path} was deleted, replaced or unmounted while it was open ({source}). Records in it would not be found \
+         again; put the original back, and reopen the journal"
+    )]
+    Lost { path: PathBuf, source: io::Error },
     #[error("journal settings: {0}. Nothing was changed")]
     Settings(&'static str),
     #[error(
@@ -91,6 +96,10 @@ impl JournalError {
             }
             _ => false,
         }
+    }
+
+    pub(super) fn lost(FileError { path, source }: FileError) -> Self {
+        Self::Lost { path, source }
     }
 
     /// An error while nothing depends on the journal yet.

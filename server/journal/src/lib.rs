@@ -20,12 +20,14 @@ use std::path::Path;
 
 mod disk;
 mod error;
+mod placement;
 mod record;
 mod replay;
 mod segments;
 
 pub use disk::{Disk, DiskFile, Folder, lock_file};
 pub use error::JournalError;
+pub use placement::check_in_place;
 pub use record::RECORD_BYTES_MAX;
 
 use error::FileError;
@@ -227,6 +229,17 @@ impl<D: Disk> Journal<D> {
         flushed.map_err(|error| self.stop(JournalError::unsure("flush records")(error)))?;
         self.flushed = self.end;
         Ok(Position(self.end))
+    }
+
+    /// Fails if the next open would not find the segment in which the next record begins. Appending does not notice
+    /// that. It is cheap enough to precede every append.
+    pub fn check_current_file(&self) -> Result<(), JournalError> {
+        self.segments.check_file(self.end).map_err(JournalError::lost)
+    }
+
+    /// Like [`Journal::check_current_file`], for all segments. Also fails if one was truncated.
+    pub fn check_files(&self) -> Result<(), JournalError> {
+        self.segments.check_files().map_err(JournalError::lost)
     }
 
     /// Lets the journal overwrite the records before a position. Whoever opens it must name this position or a later one

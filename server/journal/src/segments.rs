@@ -178,6 +178,25 @@ impl<D: Disk> Segments<D> {
         Ok(())
     }
 
+    /// Fails unless the file that has a position is still in its place.
+    pub(super) fn check_file(&self, position: u64) -> Result<(), FileError> {
+        let (number, _) = self.locate(position);
+        let checked = self.disk.check(&name(number), &self.files[(number - self.first) as usize]);
+        checked.map_err(|source| FileError { path: self.disk.path(&name(number)), source })
+    }
+
+    /// Fails unless all files are in their places, and have their length.
+    pub(super) fn check_files(&self) -> Result<(), FileError> {
+        (self.first..).zip(&self.files).try_for_each(|(number, file)| {
+            let name = name(number);
+            let checked = self.disk.check(&name, file).and_then(|()| match file.bytes()? == self.file_bytes {
+                true => Ok(()),
+                false => Err(io::Error::other("its length has changed")),
+            });
+            checked.map_err(|source| FileError { path: self.disk.path(&name), source })
+        })
+    }
+
     /// The error for a record whose file and offset are those of a position.
     pub(super) fn damaged(&self, position: u64) -> JournalError {
         let (number, offset) = self.locate(position);

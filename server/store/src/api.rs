@@ -21,3 +21,4 @@ pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod sweep;
 mod tree_queries;
+mod watchdog;

@@ -33,9 +33,9 @@
 use std::{
     cell::Cell,
     fs, io,
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::PermissionsExt,
     panic,
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     sync::Arc,
     thread,
 };
@@ -148,6 +148,7 @@ impl Directory {
         filesystem::sync_directory(&root)?;
         filesystem::sync_parents(&root)?;
         let format = check_format(&root.join(DATA).join(FORMAT_FILE))?;
+        close_to_others(&root.join(DATA));
         let path = root.join(DATA).join("node");
         if !path.join(DATA_FILE).exists() {
             return Err(OpenError::Missing { path: path.join(DATA_FILE) });
@@ -336,6 +337,16 @@ impl Directory {
         self.root.join(DATA)
     }
 
+    /// The paths that must lead to the same files and folders while the store is open, and that of the format, which is
+    /// replaced in an upgrade. They begin with the `configured` directory, which may be a symbolic link.
+    pub(crate) fn watched_paths(&self, configured: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
+        let data = path::absolute(configured)?.join(DATA);
+        let parts = (0..self.identity.shards).map(|shard| shard_path(&data, shard)).chain([data.join("hints")]);
+        let mut paths = vec![data.clone(), data.join("node").join(DATA_FILE)];
+        paths.extend(parts.flat_map(|part| [part.clone(), part.join(commit_log::FOLDER)]));
+        Ok((paths, data.join(FORMAT_FILE)))
+    }
+
     /// A metadata entry that every node has had since its directory was created.
     pub(crate) fn metadata_entry(&self, name: &str) -> Result<Vec<u8>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
@@ -404,7 +415,10 @@ impl Directory {
         bytes: u64,
         change: impl Fn(&Table, &mut RwTxn<'_>) -> heed::Result<()>,
     ) -> Result<(), OpenError> {
-        let node = self.node.current();
+        let (node, path) = (self.node.current(), self.data().join("node").join(DATA_FILE));
+        if journal::check_in_place(&path, &node.file).is_err() {
+            return Err(OpenError::Missing { path });
+        }
         let write = || {
             audit(&node)?;
             self.ensure_space(bytes)?;
@@ -444,10 +458,18 @@ fn audit(node: &Environment) -> heed::Result<()> {
 }
 
 fn create(directory: &Path) -> Result<PathBuf, OpenError> {
-    // Only the node's own user may read it.
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let created = filesystem::create_folder(directory);
     created.map_err(OpenError::io(directory, "could not create the data directory"))?;
     directory.canonicalize().map_err(OpenError::io(directory, "could not resolve the data directory"))
+}
+
+/// Releases up to 0.4.0 created world-readable journals, whose files are reused forever.
+fn close_to_others(data: &Path) {
+    if fs::metadata(data).is_ok_and(|found| found.permissions().mode() & 0o007 != 0)
+        && let Err(error) = fs::set_permissions(data, fs::Permissions::from_mode(0o700))
+    {
+        tracing::warn!(path = %data.display(), %error, "other users can read the data; run `chmod 700` on this folder");
+    }
 }
 
 /// Refuses to create a store beside other files: the directory was probably given by mistake, and one that has held a
@@ -481,7 +503,7 @@ fn create_store(root: &Path, config: &StoreConfig, layout: &[u8], create_hints: 
     let shards = config.shards_or_default()?;
     let identity = StoreIdentity { cluster: config.cluster, node: config.node, directory, shards };
     let node = founding.join("node");
-    fs::create_dir(&founding).map_err(OpenError::io(&founding, "could not create the directory"))?;
+    filesystem::create_folder(&founding).map_err(OpenError::io(&founding, "could not create the directory"))?;
     filesystem::ask_for_writing_in_place(&founding);
     let environment = Environment::open(&node, NODE_MAP_BYTES)?;
     let write = || {

@@ -3,6 +3,7 @@
 //! empty.
 
 use std::{
+    fmt::Display,
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -211,6 +212,16 @@ impl StorageErrorKind {
             _ => Self::Other,
         }
     }
+}
+
+/// Describes a file or folder of an open store that is no longer at its path.
+pub(crate) fn lost(path: &Path, cause: &dyn Display) -> String {
+    format!(
+        "{} was deleted, replaced or unmounted: {cause}. New writes would not survive a restart. Put the original back \
+         and restart the node. If it is gone, replace the node; if no other node has its data, run `quorate kv dump` \
+         first, because reads work until it stops",
+        path.display()
+    )
 }
 
 /// The disk is full; nothing was applied.

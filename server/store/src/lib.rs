@@ -32,6 +32,7 @@
 //! * A full disk makes the store refuse writes, and loses nothing (`lmdb::space`, `disk::ballast`).
 //! * A compacted copy replaces a file only if it is verified and has every commit (`wal::compaction`).
 //! * After a failed commit the writer never commits again (`shard::writer`).
+//! * No write is acknowledged into a file that was deleted, replaced or unmounted (`wal::commit_log`, `api::watchdog`).
 //! * A reader misses nothing that moves from the journal into LMDB (`wal::read_view`, `wal::overlay`).
 
 mod api;

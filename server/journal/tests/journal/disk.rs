@@ -131,6 +131,11 @@ impl Disk for SimulatedDisk {
         PathBuf::from("simulated").join(name)
     }
 
+    /// Only the journal changes the files of this disk.
+    fn check(&self, _: &str, _: &SimulatedFile) -> io::Result<()> {
+        Ok(())
+    }
+
     fn names(&self) -> io::Result<Vec<String>> {
         let (state, _) = self.begin()?;
         Ok(state.names.keys().cloned().collect())

@@ -115,6 +115,6 @@ fn sets_ttl(action: &Action) -> bool {
         | Action::PutIfAbsent { ttl_ms, .. }
         | Action::Increment { ttl_ms, .. }
         | Action::Update { ttl_ms, .. }
-        | Action::Touch { ttl_ms, .. } => *ttl_ms != 0 && *ttl_ms < hlc::NEVER_FROM,
+        | Action::Touch { ttl_ms, .. } => (1..hlc::NEVER_FROM).contains(ttl_ms),
     }
 }

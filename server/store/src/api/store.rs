@@ -17,7 +17,7 @@ use dynamo::{
     replica::{ReplicaReply, WriteOperation},
 };
 
-use super::{compactor::Compactor, open_snapshots::OpenSnapshots};
+use super::{compactor::Compactor, open_snapshots::OpenSnapshots, watchdog::Watchdog};
 use crate::{
     config::{StoreConfig, StoreIdentity},
     directory::Directory,
@@ -51,6 +51,7 @@ pub struct Store {
     pub(super) cache_counts: CacheCounts,
     writers: Vec<JoinHandle<()>>,
     compactor: Compactor,
+    watchdog: Option<Watchdog>,
     hints: Hints,
     pub(super) feeds: Arc<ViewFeeds>,
     pub(super) feed_changed: tokio::sync::watch::Sender<()>,
@@ -95,6 +96,7 @@ impl Store {
             cache_counts: CacheCounts::default(),
             writers,
             compactor: Compactor::default(),
+            watchdog: None,
             hints,
             feeds,
             feed_changed: Default::default(),
@@ -146,7 +148,12 @@ impl Store {
             store.writers.push(writer);
         }
         let shards = store.shards.iter().map(|shard| Arc::clone(shard) as Arc<dyn DataFile>);
-        let files = shards.chain([store.hints.data_file()]).collect();
+        let files: Vec<_> = shards.chain([store.hints.data_file()]).collect();
+        let watchdog = store
+            .directory
+            .watched_paths(&config.directory)
+            .and_then(|(fixed, format)| Watchdog::start(fixed, format, files.clone()));
+        store.watchdog = Some(watchdog.map_err(OpenError::io(&config.directory, "could not watch the directory"))?);
         let started = store.compactor.start(files, config.compact_after);
         started.map_err(OpenError::io(&config.directory, "could not start the compaction thread"))?;
         Ok(store)
@@ -314,7 +321,8 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // First, because a compaction needs the writers.
+        self.watchdog = None;
+        // Before the writers, because a compaction needs them.
         self.compactor.stop();
         self.shards.iter().for_each(|shard| shard.queue.close());
         // Otherwise opening has failed, perhaps before the saved log was loaded.

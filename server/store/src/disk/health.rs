@@ -6,7 +6,7 @@ use std::{
     fs,
     path::PathBuf,
     sync::{
-        Mutex, PoisonError,
+        Mutex, OnceLock, PoisonError,
         atomic::{AtomicU8, Ordering},
     },
 };
@@ -25,8 +25,8 @@ pub enum Health {
     /// copied; missing keys count as unreadable, and nothing is written. The next start repairs a shard if it finds all
     /// its records; otherwise the node should be replaced.
     Damaged(String),
-    /// A commit failed, so this process does not know what the disk holds. Nothing more is written; committed data is
-    /// read until the process is started again.
+    /// A commit failed or a file was lost, so this process does not know what the disk holds. Nothing more is written;
+    /// committed data is read until the process is started again.
     Failed(String),
 }
 
@@ -37,6 +37,7 @@ pub(crate) struct SharedHealth {
     health: Mutex<Health>,
     /// A file that is created when damage is found, so that a restart does not forget it.
     marker: Option<PathBuf>,
+    loss: OnceLock<String>,
 }
 
 const SOUND: u8 = 0;
@@ -88,6 +89,17 @@ impl SharedHealth {
             }
             *health = Health::Damaged(what);
         }
+    }
+
+    /// Records that a file is no longer at its path, as [`crate::error::lost`] describes it.
+    pub(crate) fn lost(&self, part: impl Display, what: &str) {
+        self.loss.get_or_init(|| what.to_owned());
+        self.failed(part, what);
+    }
+
+    /// What [`Self::lost`] has recorded.
+    pub(crate) fn loss(&self) -> Option<&str> {
+        self.loss.get().map(String::as_str)
     }
 
     /// Records a failed commit.

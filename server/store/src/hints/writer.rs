@@ -106,6 +106,7 @@ impl HintWriter {
     }
 
     fn serve(&mut self, group: Group<HintOperation>) {
+        self.log.check_files(&self.shared.health);
         for done in group.checkpoints {
             self.store_all();
             let _ = done.send(());

@@ -172,6 +172,7 @@ impl Writer {
     }
 
     fn serve(&mut self, group: Group<WriteOperation>) {
+        self.log.check_files(&self.shard.health);
         self.configure_feeds();
         for RowsRequest { rows, answer } in group.adoptions {
             // The caller may have stopped waiting; the rows exist all the same.

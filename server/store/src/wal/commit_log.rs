@@ -18,7 +18,7 @@ use std::{
 };
 
 use dynamo::ident::StoreKey;
-use journal::{Disk, Folder, Journal, JournalError, Position, Settings};
+use journal::{Disk, Folder, Journal, JournalError, Position, Settings, check_in_place};
 use rustix::io::Errno;
 
 use super::{
@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    disk::filesystem,
-    error::OpenError,
+    disk::{filesystem, health::SharedHealth},
+    error::{self, OpenError},
     format::{
         changeset::Changeset,
         key::{Key, NewValue},
@@ -91,6 +91,9 @@ const TEST_PART_ENTRIES: usize = 2;
 /// How long to wait after a checkpoint that found no space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often the files are checked that a commit does not write. A journal can have hundreds.
+pub(crate) const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long a shutdown waits for its checkpoint: less than service managers wait before they kill the process. The tiny
 /// transactions of unit tests take longer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 600 } else { 10 });
@@ -129,6 +132,8 @@ pub(crate) struct CommitLog<T, D: Disk = Folder> {
     is_direct: bool,
     /// When the journal last needed more than it keeps when it is idle.
     heavy_at: Instant,
+    /// When all files of the journal were last checked.
+    checked_at: Instant,
     /// Whether every checkpoint is urgent.
     is_eager: bool,
     #[cfg(test)]
@@ -299,6 +304,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             retry: None,
             is_direct: false,
             heavy_at: Instant::now(),
+            checked_at: Instant::now(),
             is_eager: false,
             #[cfg(test)]
             is_manual: MANUAL_CHECKPOINTS.get(),
@@ -337,6 +343,28 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
     /// Measures how full the tables are, with what they do not have yet.
     pub(crate) fn measure(&self, space: &Space) -> heed::Result<SpaceUsage> {
         Ok(space.measure(&*self.tables.current())?.with_pending(self.active.bytes + self.frozen.bytes))
+    }
+
+    /// To be called after a group was dequeued: fails `health` if the next start would not find what is committed now.
+    /// So no write that arrives after a file's deletion is acknowledged, even one that changes nothing.
+    pub(crate) fn check_files(&mut self, health: &SharedHealth) {
+        if !health.is_sound() {
+            return;
+        }
+        let tables = self.tables.current();
+        let path = &tables.mapping().path;
+        if let Err(cause) = check_in_place(path, tables.file()) {
+            return health.lost(&self.part, &error::lost(path, &cause));
+        }
+        let checked = if self.checked_at.elapsed() < FILE_CHECK_INTERVAL {
+            self.journal.check_current_file()
+        } else {
+            self.checked_at = Instant::now();
+            self.journal.check_files()
+        };
+        if let Err(JournalError::Lost { path, source }) = checked {
+            health.lost(&self.part, &error::lost(&path, &source));
+        }
     }
 
     /// To be called before the changes of a group are made: finds out whether there is space for them, and how they

@@ -28,6 +28,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use journal::check_in_place;
 
 use super::{
     commit_log,
@@ -107,6 +108,8 @@ pub(crate) trait Compactable: Send + Sync {
 pub(crate) trait DataFile: Send + Sync {
     fn label(&self) -> String;
 
+    fn shared_health(&self) -> &SharedHealth;
+
     /// `None` if it is damaged, has failed, or lacks the changes that were replayed at startup.
     fn size(&self) -> Option<FileSize>;
 
@@ -180,6 +183,10 @@ impl<C: Compactable> DataFile for C {
         self.name()
     }
 
+    fn shared_health(&self) -> &SharedHealth {
+        self.health()
+    }
+
     fn size(&self) -> Option<FileSize> {
         size_of_file(&*self.tables().current())
             .ok()
@@ -220,6 +227,8 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         /// heed refuses a path at which an environment is still open, even if its files have moved.
         static COPIES: AtomicU64 = AtomicU64::new(0);
         check_running(owner, control)?;
+        // Creating the copy would create a deleted directory again.
+        check_in_place(&old.mapping().path, old.file())?;
         if let Some(damage) = owner.tables().audit() {
             return Err(format!("the file is damaged ({damage})").into());
         }
@@ -393,6 +402,7 @@ impl<'c, C: Compactable> Compaction<'c, C> {
         // Opened first, so that nothing but the disk can fail after the rename.
         let directory = fs::File::open(directory)?;
         new.file().sync_all()?;
+        check_in_place(path, old.file())?;
         fs::rename(new.env().path().join(name), path)?;
         old.mapping().state.is_replaced.store(true, Ordering::Release);
         owner.tables().replace(new);

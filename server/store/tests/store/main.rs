@@ -21,6 +21,7 @@ mod header;
 mod hint_crash;
 mod hint_damage;
 mod hints;
+mod lost_files;
 mod moves;
 mod opening;
 mod page_kinds;
