@@ -65,6 +65,7 @@ pub enum Kv {
 
 impl Kv {
     pub fn run(self) -> Result<Exit, CommandError> {
+        import::use_clock(crate::client::cluster_ms);
         match self {
             Self::Get(command) => command.run(),
             Self::Put(command) => command.run(),
