@@ -186,7 +186,8 @@ export class Client extends Bucket {
    * A bucket that has keys but was never created has the default properties. Creating needs the `owner` permission.
    * So does changing `maxBytes`, `whenFull`, `compression`, `feed` or `deletionProtection`, which are applied to an existing bucket too.
    *
-   * A bucket can't store the level `each_quorum`. It gets `quorum`, with a warning, and only the returned handle has the level.
+   * A bucket can't store the levels `each_quorum` and `atomic`: set them on the client. The call fails until every node has
+   * confirmed a strong bucket.
    */
   ensureBucket(name: string, options?: EnsureBucketOptions & NoCodec): Promise<Bucket>;
   /** Creates a bucket unless it exists, and returns a handle whose values pass through a codec. */
@@ -202,13 +203,8 @@ export class Client extends Bucket {
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
     await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed, protection], readValues, options.signal);
-    if (options.level === 'each_quorum') {
-      const warning =
-        `the bucket ${name} can't store the level each_quorum, and has quorum instead. Only the returned handle ` +
-        'waits for other regions; set each_quorum on every client that writes to the bucket';
-      process.emitWarning(warning, 'QuorateWarning');
-    }
-    return bucket;
+    // The bucket has this level now. On the handle, it would turn off a client's `each_quorum`.
+    return options.level === 'quorum' ? new Bucket(this.bridge, name, { ...options, level: undefined }) : bucket;
   }
 
   /** Lists the buckets that have properties of their own, evict or compress, by name. It reads no keys, so other buckets are not listed. */
