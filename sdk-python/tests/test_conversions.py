@@ -30,12 +30,18 @@ NOT_BYTES: list[Any] = [
     array.array("B", [1, 2]),
     ctypes.c_int64(7),
     ctypes.create_string_buffer(b"a"),
-    (ctypes.py_object * 1)("address"),
+    (ctypes.py_object * 1)(),
     memoryview(array.array("i", [1, 2])),
     memoryview(array.array("i", [1, 2])).cast("B"),
     memoryview(b"abcd").cast("i"),
     memoryview(b"abcd").cast("B", (2, 2)),
     memoryview(b"abcd")[::2],
+]
+
+MODELS: list[Callable[[Any], Any]] = [
+    lambda hint: dataclasses.make_dataclass("Account", [("balance", hint)]),
+    lambda hint: pydantic.create_model("Account", balance=(hint, ...)),
+    lambda hint: msgspec.defstruct("Account", [("balance", hint)]),
 ]
 
 
@@ -142,24 +148,18 @@ def test_an_update_keeps_long_numbers_or_raises(db: Client, key: str) -> None:
     assert db.get_value(key, level="all") == b'{"balance":1235.123456789012345678,"visits":2}'
 
 
+@pytest.mark.parametrize("number", [LONG, "12345678901234567890123.5"])
 @pytest.mark.parametrize("hint", [float, Decimal, Any])
-@pytest.mark.parametrize(
-    "define",
-    [
-        lambda hint: dataclasses.make_dataclass("Account", [("balance", hint)]),
-        lambda hint: pydantic.create_model("Account", balance=(hint, ...)),
-        lambda hint: msgspec.defstruct("Account", [("balance", hint)]),
-    ],
-)
-def test_a_model_reads_a_long_number_exactly_or_raises(define: Callable[[Any], Any], hint: Any) -> None:
-    kind, data = define(hint), f'{{"balance":{LONG}}}'.encode()
+@pytest.mark.parametrize("define", MODELS)
+def test_a_model_reads_a_long_number_exactly_or_raises(define: Callable[[Any], Any], hint: Any, number: str) -> None:
+    kind, data = define(hint), f'{{"balance":{number}}}'.encode()
     try:
         outcome = str(codecs.model(kind).decode(data).balance)
     except ValueError as error:
         outcome = str(error)
-    assert outcome == LONG or f"would round the number {LONG}" in outcome
-    assert float(codecs.model(kind, numbers="float").decode(data).balance) == float(LONG)
-    assert float(codecs.model(kind).decode(f'{{"balance":0.1,"newer":{LONG}}}'.encode()).balance) == 0.1
+    assert outcome == number or f"would round the number {number}" in outcome
+    assert float(codecs.model(kind, numbers="float").decode(data).balance) == float(number)
+    assert float(codecs.model(kind).decode(f'{{"balance":0.1,"newer":{number}}}'.encode()).balance) == 0.1
 
 
 def test_maps_and_the_union_resolver_keep_long_numbers(db: Client, key: str) -> None:

@@ -21,6 +21,8 @@ Numbers: TypeAlias = Literal["decimal", "float"]
 # Every number that a float rounds has 16 digits, or an exponent of three.
 _MAY_BE_LONG = re.compile(rb"[\d.]{16}|[eE][+-]?\d{3}")
 
+_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d{1,3})?")
+
 # The standard encoder cannot write a number from its digits, so a `Decimal` passes through it as a marked string.
 _MARK = secrets.token_hex(16)
 
@@ -62,9 +64,10 @@ def check_not_rounded(data: bytes, read: Callable[[], object]) -> None:
     floats = {item for item in found if isinstance(item, float)}
     # Pydantic may read a `Decimal` by way of a float.
     texts = {item for item in found if isinstance(item, str)}.difference(stored)
+    decimals = {Decimal(text) for text in texts if _NUMBER.fullmatch(text)}
     for number in long:
         rounded = _rounded(number)
-        if float(rounded) in floats or str(rounded) in texts:
+        if float(rounded) in floats or rounded in decimals:
             raise ValueError(
                 f"the model would round the number {number}; read it with a Decimal field of a dataclass or a msgspec "
                 "struct, or allow rounding with codecs.model(..., numbers='float')"
