@@ -22,6 +22,9 @@ pub(super) struct Old<'a> {
 /// Why the parts could not be paired, as a clause of an error message.
 pub(super) type Unclear = String;
 
+/// The sorted values that each field has in the items of an array.
+type Columns<'a> = HashMap<&'a str, Vec<&'a Tree<'a>>>;
+
 /// Returns the stored objects and scalars that are still in `new`, each with its counterpart there.
 pub(super) fn pair<'a>(old: Old<'a>, new: &'a Tree<'a>) -> Result<Vec<(Old<'a>, &'a Tree<'a>)>, Unclear> {
     let mut pairing = Pairing::default();
@@ -103,6 +106,7 @@ impl<'a> Pairing<'a> {
         }
         let unchanged: Vec<_> = items.iter().map(|item| left.get_mut(item).and_then(VecDeque::pop_front)).collect();
         let taken: HashSet<usize> = unchanged.iter().flatten().copied().collect();
+        let columns = columns(olds.iter().map(|old| old.known));
         for (at, (item, unchanged)) in items.iter().zip(unchanged).enumerate() {
             if let Some(old) = unchanged.map(|at| olds[at]) {
                 // Some of several items that look alike are gone, and nothing shows which.
@@ -110,7 +114,9 @@ impl<'a> Pairing<'a> {
                     return Err(old.unclear());
                 }
                 self.descend(old, item)?;
-            } else if let Some(old) = olds.get(at).filter(|old| !taken.contains(&at) && old.is_edited_into(item)) {
+            } else if let Some(old) =
+                olds.get(at).filter(|old| !taken.contains(&at) && old.is_edited_into(item, &columns))
+            {
                 self.descend(*old, item)?;
             } else {
                 self.added.push_back(item);
@@ -165,7 +171,7 @@ impl<'a> Old<'a> {
             }
             return Ok(known.iter().map(|known| Self { stored: known, known }).collect());
         }
-        let (stored_columns, known_columns) = (columns(stored), columns(known));
+        let (stored_columns, known_columns) = (columns(stored.iter()), columns(known.iter()));
         let is_verbatim = |name: &&str| stored_columns.get(name) == known_columns.get(name);
         let verbatim: HashSet<&str> = known_columns.keys().copied().filter(is_verbatim).collect();
         let key = |item: &'a Tree<'a>| -> Vec<&'a Tree<'a>> {
@@ -218,9 +224,22 @@ impl<'a> Old<'a> {
     }
 
     /// Whether the changed item at this one's index is this item.
-    fn is_edited_into(self, new: &Tree<'a>) -> bool {
+    fn is_edited_into(self, new: &Tree<'a>, columns: &Columns<'a>) -> bool {
         let are_arrays = matches!((self.known, new), (Tree::Array(_), Tree::Array(_)));
-        are_arrays || self.has_id_of(new).unwrap_or_else(|| self.has_string() && self.has_strings_of(new))
+        let is_alike = || (self.has_string() && self.has_strings_of(new)) || self.stands_out_like(new, columns);
+        are_arrays || self.has_id_of(new).unwrap_or_else(is_alike)
+    }
+
+    /// Whether `new` differs in one field, and has a string that distinguishes this item from the others.
+    fn stands_out_like(self, new: &Tree<'a>, columns: &Columns<'a>) -> bool {
+        let (same, changed): (Vec<_>, Vec<_>) =
+            self.fields().partition(|(name, old)| new.fields().get(*name) == Some(old.known));
+        let is_distinguishing = |(name, old): &(&str, Self)| {
+            let column = &columns[name];
+            let first = column.partition_point(|value| *value < old.known);
+            old.known.is_string() && column.len() > 1 && column.get(first + 1) != Some(&old.known)
+        };
+        changed.len() == 1 && same.iter().any(is_distinguishing)
     }
 
     /// Whether an object that seems to be new could be this one, which seems to be removed.
@@ -242,10 +261,9 @@ fn id_of<'a>(object: &'a Tree<'a>) -> Option<&'a Tree<'a>> {
     object.fields().get("id").filter(|id| id.is_scalar() && **id != Tree::Scalar("null"))
 }
 
-/// The sorted values that each field has in the items of an array.
-fn columns<'a>(items: &'a [Tree<'a>]) -> HashMap<&'a str, Vec<&'a Tree<'a>>> {
-    let mut columns: HashMap<_, Vec<_>> = HashMap::new();
-    for (name, field) in items.iter().flat_map(Tree::fields) {
+fn columns<'a>(items: impl Iterator<Item = &'a Tree<'a>>) -> Columns<'a> {
+    let mut columns = Columns::new();
+    for (name, field) in items.flat_map(Tree::fields) {
         columns.entry(name.as_str()).or_default().push(field);
     }
     columns.values_mut().for_each(|column| column.sort());

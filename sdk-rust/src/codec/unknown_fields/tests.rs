@@ -67,6 +67,11 @@ fn unknown_fields_follow_their_items() {
         "[{'n':1,'s':'c'},{'n':1,'s':'b'},{'n':1,'s':'a'}]",
         "[{'n':1,'s':'c'},{'_x':2,'n':1,'s':'b'},{'_x':1,'n':1,'s':'a'}]",
     );
+    check(
+        "[{'_x':1,'is':'open','s':'a'},{'_x':2,'is':'open','s':'b'}]",
+        "[{'is':'open','s':'a'},{'is':'done','s':'b'}]",
+        "[{'_x':1,'is':'open','s':'a'},{'_x':2,'is':'done','s':'b'}]",
+    );
     check("{'set':[{'_x':2,'s':'b'},{'_x':1,'s':'a'}]}", "{'set':[{'s':'a'}]}", "{'set':[{'_x':1,'s':'a'}]}");
 }
 
@@ -90,6 +95,7 @@ fn another_object_inherits_nothing() {
 fn an_update_that_needs_a_guess_is_refused() {
     for (stored, result) in [
         ("[{'_x':1,'n':1,'s':'a'}]", "[{'n':1,'s':'b'}]"),
+        ("[{'_x':1,'is':'open','s':'a'},{'is':'open','s':'b'}]", "[{'is':'open','s':'c'},{'is':'open','s':'b'}]"),
         ("[{'_x':1,'n':1},{'_x':2,'n':2}]", "[{'n':2},{'n':3}]"),
         ("[{'_x':1,'s':'a'},{'_x':2,'s':'a'}]", "[{'s':'a'}]"),
         ("{'a':{'_x':1,'s':'a'},'b':{'_x':2,'s':'b'}}", "{'a':{'s':'b'},'b':{'s':'a'}}"),
