@@ -97,6 +97,10 @@ export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOption
   if (typeof options !== 'object' || options === null) {
     throw wrongType('options', 'an object', options);
   }
+  // Ignoring a token would lose the session's guarantees. Other values may belong to a framework's own `session`.
+  if (typeof options.session === 'string') {
+    throw new TypeError('session: expected a Session, not a string; pass new Session(token)');
+  }
   return {
     name: bucket.name,
     group: bucket.group,

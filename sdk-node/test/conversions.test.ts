@@ -55,6 +55,10 @@ it('what is neither bytes nor well-formed text is refused everywhere', async () 
   assert.deepEqual(await bucket.getValue('😀'), Buffer.alloc(0));
 });
 
+it("a session's token is not ignored in place of the session", async () => {
+  await assert.rejects(db.get('key', { session: 'token' as never }), /pass new Session/);
+});
+
 it('an update keeps long numbers or fails', async () => {
   type Account = { balance: unknown; visits: number };
   const visit = (numbers?: 'decimal' | 'float'): Promise<unknown> =>
