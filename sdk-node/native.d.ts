@@ -138,6 +138,7 @@ export interface ConnectOptions {
   tlsServerName: string
   token: string
   tokenFile: string
+  insecure?: boolean
   tracesEndpoint: string
 }
 
