@@ -123,7 +123,7 @@ export function textOf(name: string, text: Key | Value): Key | Value {
     return wellFormed(name, text);
   }
   if (!types.isUint8Array(text)) {
-    throw new TypeError(`${wrongType(name, 'a string or a Uint8Array', text).message}; ${remedyFor(text)}`);
+    throw new TypeError(`${wrongType(name, 'a string or a Uint8Array', text).message}${remedyFor(text)}`);
   }
   if (text.length === 0 && isDetached(text)) {
     throw new TypeError(`${name}: its ArrayBuffer was transferred or shrunk, so its bytes are gone; pass a copy`);
@@ -133,12 +133,9 @@ export function textOf(name: string, text: Key | Value): Key | Value {
 
 function remedyFor(value: unknown): string {
   if (ArrayBuffer.isView(value)) {
-    return 'for its raw memory, pass new Uint8Array(x.buffer, x.byteOffset, x.byteLength)';
+    return '; for its raw memory, pass new Uint8Array(x.buffer, x.byteOffset, x.byteLength)';
   }
-  if (types.isAnyArrayBuffer(value)) {
-    return 'pass new Uint8Array(x)';
-  }
-  return 'convert it, or for values give the bucket a codec such as codecs.json()';
+  return types.isAnyArrayBuffer(value) ? '; pass new Uint8Array(x)' : '';
 }
 
 /** Such an array looks empty, but its methods throw. */
