@@ -280,6 +280,7 @@ async fn open_at(
         )));
     }
     membership.clock.sample(member.id, sent_tick, reply.get_system_ms(), hello.header.wall_ms);
+    membership.clock.offer_agreed(member.id, sent_tick, &hello.header);
     let supported = hello.versions.map_or(ClusterVersion::USERS, |versions| versions.supported);
     membership.check_supported(member.id, &member.name, supported).map_err(ConnectError::PeerRejected)?;
     if hello.header.epoch > known.ring.epoch() {
@@ -457,6 +458,7 @@ async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConne
                 driver.note_reported_epoch(header.epoch, from);
                 if let Some(from) = from {
                     driver.connector().membership.clock.sample(from, sent, reply.get_system_ms(), header.wall_ms);
+                    driver.connector().membership.clock.offer_agreed(from, sent, &header);
                 }
             }
             true
