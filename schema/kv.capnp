@@ -196,7 +196,17 @@ struct Operation @0xe47b0c96a5d1f382 {
     update @4 :Update;
     touch @5 :Touch;
     boundedIncrement @6 :BoundedIncrement;
+    idempotent @7 :Idempotent;
   }
+}
+
+struct Idempotent @0xd3a85c1e96f7b420 {
+  # An increment or an update that counts once, even if the application repeats it with another operation id
+  # (docs/guides/data-types.md, "Idempotency keys"). Since cluster version 5.
+  operation @0 :Operation;
+  keyHigh @1 :UInt64;
+  keyLow @2 :UInt64;
+  # XXH3-128 of the application's idempotency key.
 }
 
 struct Sibling @0x85f61ab3dc9e7240 {
@@ -473,6 +483,8 @@ struct ListRequest @0xd1e6a3c48b7f2059 {
   skip @10 :UInt32;
   # Count up to this many items (at most 10,000) instead of listing any. Nodes before 0.4.0 ignore it, as does an owner
   # whose partition is moving.
+  withDead @11 :Bool;
+  # Also list deleted and expired items, with 0 siblings. Nodes before 0.5.0 ignore it.
 }
 
 struct ListItem @0xa8f35c07e2d9b614 {

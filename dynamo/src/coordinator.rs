@@ -304,8 +304,6 @@ pub struct Counters {
     pub late_attempts: u64,
     /// Writes of keys whose pins have overflowed.
     pub pin_overflows: u64,
-    /// Idempotency keys that later ones have displaced before their time.
-    pub idempotency_keys_evicted: u64,
 }
 
 #[derive(Debug)]

@@ -8,6 +8,8 @@
 //! An item of a [group](crate::group) is stored under the bucket name `bucket+` and the key `group ‖ 0x00 ‖ sort key`.
 //! These *stored names* are what records, messages and hashes have. [`KeyName`] has the names that users know.
 
+pub mod idempotency;
+
 use alloc::{format, string::String};
 use core::fmt;
 

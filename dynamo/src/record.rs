@@ -13,6 +13,7 @@
 //! counts      entries u32 | versions u32 | overwritten operations u8 | bytes of the bucket u8 | bytes of the key u16
 //! context     for each entry: actor u64 | seq u64
 //! spent       for each overwritten operation: clock u64 | fingerprint u64; in a register, operation ids
+//!             (from 255 of those, their count is 255, and the real count precedes them as a u32)
 //! guard       only with its flag: fence u64 | released u64 | overflow u64 | pins u16
 //!             | pins u32, only if the lower 15 bits of the u16 are all set: from 32,767 pins
 //!             | for each pin: hash u64 | clock u64 | is fenced + 2 × is spent u8
@@ -65,6 +66,9 @@ const COUNTS_AT: usize = 18;
 const BODY_AT: usize = 30;
 const ENTRY_BYTES: usize = 16;
 const SPENT_BYTES: usize = 16;
+/// Stored in place of the number of a register's operation ids if there are this many or more. Only idempotency keys,
+/// which exist since cluster version 5, need that.
+const MANY_APPLIED: u8 = u8::MAX;
 const VERSION_BYTES: usize = 37;
 const EXPIRES_BYTES: usize = 8;
 const VALUE_HEAD_BYTES: usize = 20;

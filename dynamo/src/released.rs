@@ -7,7 +7,7 @@
 use bytes::{Buf, Bytes};
 
 use crate::{
-    ident::OpId,
+    ident::{OpId, idempotency::IdempotencyKey},
     layout::{Layout, Level},
     operation::{self, Address, Basis, ErrorCode, Failure, Increment, ReadQuorum, Waiter, WriteQuorum},
     token,
@@ -18,6 +18,8 @@ const INCREMENT: u8 = 2;
 const UPDATE: u8 = 3;
 const RETRIED_UPDATE: u8 = 4;
 const TOUCH: u8 = 5;
+/// Followed by an idempotency key, and the context that the action would have without it.
+const IDEMPOTENT: u8 = 8;
 
 const R_SETTLING: u8 = 254;
 const R_ATOMIC: u8 = 255;
@@ -125,9 +127,16 @@ pub fn check_context(context: &[u8]) -> Result<(), Failure> {
     if is_reserved { Err(Failure::new(ErrorCode::InvalidRequest, message)) } else { Ok(()) }
 }
 
+fn split_idempotency_key(context: &[u8]) -> (Option<IdempotencyKey>, &[u8]) {
+    match context.strip_prefix(&[0, IDEMPOTENT]).and_then(<[u8]>::split_first_chunk) {
+        Some((key, rest)) => (Some(IdempotencyKey(*key)), rest),
+        None => (None, context),
+    }
+}
+
 /// The kind and the arguments of a reserved context.
 fn reserved(context: &[u8]) -> Option<(u8, &[u8])> {
-    let [0, kind, rest @ ..] = context else { return None };
+    let [0, kind, rest @ ..] = split_idempotency_key(context).1 else { return None };
     matches!((*kind, rest.len()), (IN_TURN, 16) | (INCREMENT, 17 | 33) | (UPDATE | RETRIED_UPDATE | TOUCH, 0))
         .then_some((*kind, rest))
 }
@@ -205,6 +214,7 @@ impl From<Action> for operation::Action {
                 (value, hash, basis, op_id, seen_clock, ttl_ms)
             }
         };
+        let (idempotency_key, _) = split_idempotency_key(token::of(&basis));
         match reserved(token::of(&basis)) {
             Some((IN_TURN, mut rest)) => {
                 let waiter = Waiter { id: rest.get_u64(), waited_ms: rest.get_u32(), patience_ms: rest.get_u32() };
@@ -213,11 +223,13 @@ impl From<Action> for operation::Action {
             Some((INCREMENT, mut rest)) => {
                 let (by, magnitude_max, resets_ttl) = (rest.get_i64(), rest.get_u64(), rest.get_u8() != 0);
                 let bounds = rest.has_remaining().then(|| (rest.get_i64(), rest.get_i64()));
-                let increment = Increment { by, magnitude_max, resets_ttl, bounds };
+                let increment = Increment { by, magnitude_max, resets_ttl, bounds, idempotency_key };
                 Self::Increment { increment, op_id, seen_clock, ttl_ms }
             }
             Some((TOUCH, _)) => Self::Touch { op_id, seen_clock, ttl_ms },
-            Some((kind, _)) => Self::Update { changes: value, is_retry: kind != UPDATE, op_id, seen_clock, ttl_ms },
+            Some((kind, _)) => {
+                Self::Update { changes: value, is_retry: kind != UPDATE, idempotency_key, op_id, seen_clock, ttl_ms }
+            }
             None if token::of(&basis) == token::ABSENT => {
                 Self::PutIfAbsent { value, hash, waiter: None, op_id, seen_clock, ttl_ms }
             }
@@ -229,7 +241,8 @@ impl From<Action> for operation::Action {
 impl From<operation::Action> for Action {
     fn from(action: operation::Action) -> Self {
         use operation::Action as Full;
-        let context = |parts: &[&[u8]]| Basis::Context(parts.concat().into());
+        let prefix = action.idempotency_key().map(|key| [&[0, IDEMPOTENT][..], &key.0].concat()).unwrap_or_default();
+        let context = |parts: &[&[u8]]| Basis::Context([&prefix[..], &parts.concat()].concat().into());
         match action {
             Full::Get { without_values } => Self::Get { without_values },
             Full::Delete { basis, op_id, seen_clock } => Self::Delete { basis, op_id, seen_clock },
@@ -250,7 +263,7 @@ impl From<operation::Action> for Action {
                 let basis = context(&[&[0, INCREMENT], &by, &magnitude_max, &resets_ttl, &bounds]);
                 Self::Put { value: Bytes::new(), hash: None, basis, op_id, seen_clock, ttl_ms }
             }
-            Full::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
+            Full::Update { changes, is_retry, op_id, seen_clock, ttl_ms, .. } => {
                 let basis = context(&[&[0, if is_retry { RETRIED_UPDATE } else { UPDATE }]]);
                 Self::Put { value: changes, hash: None, basis, op_id, seen_clock, ttl_ms }
             }

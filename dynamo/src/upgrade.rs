@@ -51,6 +51,9 @@ pub enum Feature {
     Custodians,
     /// Absolute deadlines for the operations that regions forward: older nodes refuse the message.
     Deadlines,
+    /// Idempotency keys of native clients and of strong increments: older nodes refuse the operation, and can't read a
+    /// register that has them.
+    IdempotencyKeys,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -115,7 +118,7 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
-            Self::Deadlines => ClusterVersion::CONDITIONS,
+            Self::Deadlines | Self::IdempotencyKeys => ClusterVersion::CONDITIONS,
             Self::Bounds | Self::Custodians => ClusterVersion::FENCES,
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
             Self::Stamps
@@ -203,6 +206,7 @@ impl fmt::Display for Feature {
             Self::StorageOptions => "change feeds and the other storage options of buckets",
             Self::Custodians => "custodians",
             Self::Deadlines => "absolute deadlines",
+            Self::IdempotencyKeys => "idempotency keys",
             Self::Fences => "write fences",
         })
     }

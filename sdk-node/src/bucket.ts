@@ -8,7 +8,7 @@ import { inspect, types } from 'node:util';
 import { ask, type Scope } from './ask.js';
 import type { Bridge, Read } from './bridge.js';
 import { Context } from './context.js';
-import { Counter, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
+import { Counter, idempotencyKeyOf, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
 import type { QuorateError } from './errors.js';
 import { Format } from './format.js';
 import { Absent, Found, readStored } from './found.js';
@@ -318,7 +318,7 @@ export abstract class Keyspace<T = Buffer> {
       const amount = integer('by', by);
       const [minimum, maximum] = [bound('minimum', options?.minimum), bound('maximum', options?.maximum)];
       const ttlMs = milliseconds('ttlMs', options?.ttlMs);
-      return [textOf('key', key), amount, minimum, maximum, ttlMs, this.defaults.ttlMs, !isBig];
+      return [textOf('key', key), amount, minimum, maximum, ttlMs, this.defaults.ttlMs, !isBig, idempotencyKeyOf(options)];
     });
   }
 

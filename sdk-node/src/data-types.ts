@@ -11,10 +11,10 @@ import { readStored, type Stored } from './found.js';
 import { Change, DataType, Opcode } from './generated/codes.js';
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
 import { integer, itemCount, milliseconds, wellFormed, wrongType } from './options.js';
-import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
+import type { EditOptions, IdempotencyOptions, Key, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
 import { type Edit, itemsOf, kept, textOf } from './request.js';
-import { CHANGE_OPTIONS, CLEAR_OPTIONS, MAP_CHANGES, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
+import { CLEAR_OPTIONS, EDIT_OPTIONS, MAP_CHANGES, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
 /** Options for reading a counter or a map. */
 export interface ViewOptions extends ReadOptions, JsonOptions {}
@@ -40,7 +40,7 @@ export class Counter {
   }
 
   /** Adds `by`, which may be negative. It counts once, even if the client has to retry it. */
-  add(by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
+  add(by: number | bigint = 1, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => [[Change.Increment, '', integer('by', by)]]);
   }
 
@@ -73,12 +73,12 @@ export class ReplicatedSet {
   }
 
   /** Adds members. A string is one member. */
-  add(members: string | Iterable<string>, options?: PutManyOptions): Promise<Stored> {
+  add(members: string | Iterable<string>, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => editsOf(Change.Add, 'member', members));
   }
 
   /** Removes members, as far as a read at the same consistency level finds them. A string is one member. */
-  remove(members: string | Iterable<string>, options?: PutManyOptions): Promise<Stored> {
+  remove(members: string | Iterable<string>, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => editsOf(Change.Remove, 'member', members));
   }
 
@@ -110,22 +110,22 @@ export class ReplicatedMap<T = Json> {
   }
 
   /** Sets a field. */
-  put(field: string, value: T, options?: PutManyOptions): Promise<Stored> {
+  put(field: string, value: T, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => [[Change.Put, wellFormed('field', field), stringifyJson(value)]]);
   }
 
   /** Adds `by` to a field that is absent or an integer. */
-  increment(field: string, by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
+  increment(field: string, by: number | bigint = 1, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => [[Change.Increment, wellFormed('field', field), integer('by', by)]]);
   }
 
   /** Removes fields, as far as a read at the same consistency level finds them. A string is one field. */
-  remove(fields: string | Iterable<string>, options?: PutManyOptions): Promise<Stored> {
+  remove(fields: string | Iterable<string>, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => editsOf(Change.Remove, 'field', fields));
   }
 
   /** Changes several fields atomically: removals first, then puts, then increments. */
-  edit(changes: MapChanges<T>, options?: PutManyOptions): Promise<Stored> {
+  edit(changes: MapChanges<T>, options?: EditOptions): Promise<Stored> {
     return this.#key.edit(options, () => {
       MAP_CHANGES.check(changes);
       const puts = fieldsOf<T>('put', changes.put);
@@ -181,9 +181,9 @@ export class TypedKey {
     this.#type = DataType[type];
   }
 
-  edit(options: PutManyOptions | undefined, edits: () => Edit[]): Promise<Stored> {
+  edit(options: EditOptions | undefined, edits: () => Edit[]): Promise<Stored> {
     const ttlMs = (): number => milliseconds('ttlMs', options?.ttlMs) || this.#scope.defaults.ttlMs;
-    return this.#edit(CHANGE_OPTIONS, options, () => [edits(), ttlMs()]);
+    return this.#edit(EDIT_OPTIONS, options, () => [edits(), ttlMs()]);
   }
 
   clear(options: WriteOptions | undefined): Promise<Stored> {
@@ -208,9 +208,15 @@ export class TypedKey {
     return options?.bigint ? BigInt(digits.toString()) : Number(this.json(digits, undefined));
   }
 
-  #edit(known: OptionNames, options: WriteOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {
-    return ask(this.#scope, Opcode.Edit, known, options, readStored, () => [this.key, this.#type, ...wanted()]);
+  #edit(known: OptionNames, options: EditOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {
+    return ask(this.#scope, Opcode.Edit, known, options, readStored, () => [this.key, this.#type, ...wanted(), idempotencyKeyOf(options)]);
   }
+}
+
+/** @internal */
+export function idempotencyKeyOf(options: IdempotencyOptions | undefined): Key | undefined {
+  const key = options?.idempotencyKey;
+  return key === undefined || key === null ? undefined : kept(textOf('idempotencyKey', key));
 }
 
 function editsOf(change: Change, what: string, names: string | Iterable<string>): Edit[] {

@@ -96,7 +96,7 @@ export interface PutOptions extends WriteOptions {
   readonly expiresAt?: Date | null | undefined;
 }
 
-/** Options for `putMany`, and for changes to counters, sets and maps. */
+/** Options for `putMany`, and for setting scores. */
 export interface PutManyOptions extends WriteOptions {
   /** The TTL in milliseconds for entries that do not set their own, or for the whole counter, set or map. */
   readonly ttlMs?: number | undefined;
@@ -140,8 +140,20 @@ export interface CompareAndSetOptions extends CallOptions {
   readonly ttlMs?: number | undefined;
 }
 
+/** The option of calls that would count again if they were repeated. */
+export interface IdempotencyOptions {
+  /**
+   * Makes the call count once, even if it is repeated from another client. The changed key remembers this one for at
+   * least 30 seconds, and until 256 later ones. A different change with it fails with `InvalidRequestError`.
+   */
+  readonly idempotencyKey?: Key | undefined;
+}
+
+/** Options for changes to counters, sets and maps. */
+export interface EditOptions extends PutManyOptions, IdempotencyOptions {}
+
 /** Options for `increment`. */
-export interface IncrementOptions extends CallOptions {
+export interface IncrementOptions extends CallOptions, IdempotencyOptions {
   /** If the new value would be lower, the call fails with `ConflictError` and changes nothing. */
   readonly minimum?: number | bigint | undefined;
   /** If the new value would be higher, the call fails with `ConflictError` and changes nothing. */

@@ -9,7 +9,7 @@ import { type AsBigInt, type AsNumber, Counter, TypedKey, type ViewOptions } fro
 import { readStored, type Stored } from './found.js';
 import { Opcode } from './generated/codes.js';
 import { integer, itemCount, milliseconds, wellFormed } from './options.js';
-import type { PutManyOptions, ReadOptions, WriteOptions } from './options.js';
+import type { EditOptions, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readCount, readValues } from './reply.js';
 import {
   CALL_OPTIONS,
@@ -58,7 +58,7 @@ export class Ranking {
   }
 
   /** Adds `by`, which may be negative, to a member's score. A new member starts at 0. */
-  async add(member: string, by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
+  async add(member: string, by: number | bigint = 1, options?: EditOptions): Promise<Stored> {
     return await new Counter(this.#key(member)).add(by, options);
   }
 

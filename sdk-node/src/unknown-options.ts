@@ -158,12 +158,13 @@ const VALUES = feature('(with|include)values', ['values']);
 
 const CALL = 'level r w n timeoutMs signal session';
 const BUCKET = 'level r w timeoutMs ttlMs codec resolver traceparent session maxStalenessMs';
-const WRITE = [LEVELS, CONDITION, VERSIONS];
+const IDEMPOTENCY = feature('idempoten.*', ['idempotencyKey'], 'only add, increment and edit take an idempotencyKey');
+const WRITE = [LEVELS, CONDITION, VERSIONS, IDEMPOTENCY];
 const EXPIRING = [TTL, EXPIRY];
 
 export const CALL_OPTIONS = new OptionNames(CALL, [LEVELS]);
-export const GET_OPTIONS = new OptionNames(`${CALL} renewMs`, [LEVELS]);
 export const VIEW_OPTIONS = new OptionNames(`${CALL} bigint numbers`, [LEVELS]);
+export const GET_OPTIONS = new OptionNames(`${CALL} renewMs`, [LEVELS, feature('renew touch sliding', ['renewMs'])]);
 export const WAIT_OPTIONS = new OptionNames('timeoutMs signal', []);
 export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs expiresAt`, [...WRITE, ...EXPIRING]);
 export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, [...WRITE, PART]);
@@ -174,13 +175,15 @@ export const DELETE_ENTRY = new OptionNames('key context', [VERSIONS, EACH_QUORU
 /** For deleting a counter, set or map. */
 export const CLEAR_OPTIONS: OptionNames = new DeleteAllOptionNames(CALL, [...WRITE, SELECTION]);
 export const EMPTY_BUCKET_OPTIONS = new OptionNames('timeoutMs signal', [SELECTION, EACH_QUORUM]);
-/** Of `update`, `compareAndSet`, and the changes of counters, sets and maps. */
+/** Of `update`, `compareAndSet`, and setting scores. */
 export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING, BOUNDS]);
-export const INCREMENT_OPTIONS = new OptionNames(`${CALL} ttlMs minimum maximum`, [...WRITE, ...EXPIRING, BOUNDS]);
+/** Of the changes of counters, sets and maps. */
+export const EDIT_OPTIONS = new OptionNames(`${CALL} ttlMs idempotencyKey`, [...WRITE, ...EXPIRING, BOUNDS]);
+export const INCREMENT_OPTIONS = new OptionNames(`${CALL} ttlMs minimum maximum idempotencyKey`, [...WRITE, ...EXPIRING, BOUNDS]);
 export const EXPIRE_OPTIONS: OptionNames = new ExactOptionNames(CALL);
 export const MAP_CHANGES: OptionNames = new ExactOptionNames('put increment remove');
 /** Entries are often records of the application, with any other fields. */
-export const PUT_ENTRY = new OptionNames('key value context ttlMs', [TTL, VERSIONS, EACH_QUORUM], false);
+export const PUT_ENTRY = new OptionNames('key value context ttlMs', [...EXPIRING, CONDITION, VERSIONS, EACH_QUORUM], false);
 export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeoutMs signal', [
   EACH_QUORUM,
   feature('wait', ['waitMs']),
@@ -211,14 +214,27 @@ export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeou
   feature('key', ['prefix']),
   feature('(resume)?token from after (start)?revision', ['since']),
 ]);
-export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
+const PROPERTY = feature(
+  '(conflict)?rule strong maxbytes whenfull compression feed (delet(e|ion))?protect(ion|ed)?',
+  [],
+  'set the properties of a bucket with ensureBucket',
+);
+export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING, PROPERTY, IDEMPOTENCY]);
 /** `map(key, { field }).delete()` must not delete the whole map. */
-const HANDLE = [LEVELS, ...EXPIRING, BOUNDS, { ...SELECTION, advice: 'a handle covers the whole key or group' }];
+const HANDLE = [LEVELS, ...EXPIRING, BOUNDS, IDEMPOTENCY, { ...SELECTION, advice: 'a handle covers the whole key or group' }];
 export const HANDLE_OPTIONS = new OptionNames(BUCKET.replace(' codec resolver', ''), HANDLE);
 export const GROUP_HANDLE_OPTIONS = new OptionNames(`${BUCKET} expiresAt`, HANDLE);
 export const ENSURE_BUCKET_OPTIONS = new OptionNames(
   `${BUCKET} conflictRule maxBytes whenFull compression feed deletionProtection signal`,
-  [LEVELS, ...EXPIRING, feature('(conflict)?rule strong', ['conflictRule'])],
+  [
+    LEVELS,
+    ...EXPIRING,
+    feature('(conflict)?rule strong', ['conflictRule']),
+    feature('(delet(e|ion))?protect(ion|ed)?', ['deletionProtection']),
+    feature('max(bytes|size) quota', ['maxBytes']),
+    feature('whenfull evict(ion)?', ['whenFull']),
+    feature('changefeed', ['feed']),
+  ],
 );
 export const CLIENT_OPTIONS = new OptionNames(CLIENT_OPTION_NAMES, [
   LEVELS,

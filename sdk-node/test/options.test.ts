@@ -38,7 +38,11 @@ it('an option is refused if ignoring it would change the result', async () => {
     [(options) => db.get('refused', options), { consistency: 'all' }],
     [(options) => db.put('refused', 'a', options), { ...expiry, ifAbsent: true, ctx: context }],
     [(options) => db.putMany([['refused', 'a']], options), { ...expiry, context }],
-    [(options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]), { ttl: 60 }],
+    [(options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]), { ttl: 60, expiresAt: new Date(), ifAbsent: true }],
+    [(options) => db.counter('refused').add(1, options), { idempotency_key: 'order' }],
+    [(options) => db.get('refused', options), { renew: 60 }],
+    [async (options) => db.bucket('refused', options), { conflictRule: 'strong' }],
+    [(options) => db.ensureBucket('refused', options), { deleteProtection: true }],
     [(options) => db.deleteMany(['refused'], options), { context }],
     [(options) => db.update('refused', () => 'a', options), expiry],
     [(options) => strong.increment('refused', 1, options), { ...expiry, min: 0 }],
@@ -94,7 +98,7 @@ it('other unknown options cause one warning each, for at most 100 names', async 
     const shared = { ttlMs: 3_600_000, ttl: 3600, requestId: 7, nx: false, unset: undefined };
     await db.bucket('tolerant', shared).put('a', 'a', shared);
     await db.get('a', wrong(shared));
-    await db.putMany([wrong({ key: 'b', value: 'b', expiresAt: new Date(), owner: 'ann' })]);
+    await db.putMany([wrong({ key: 'b', value: 'b', createdAt: new Date(), owner: 'ann' })]);
     await (await cluster.client(wrong({ ...PATIENT, tls: false }))).close();
     assert.deepEqual(warned, ['ttl', 'requestId', 'nx', 'ttlMs', 'tls']);
     db.bucket('b', Object.fromEntries(Array.from({ length: 101 }, (_, at) => [`name${at}`, 1])));

@@ -111,6 +111,14 @@ impl Bucket {
         self
     }
 
+    /// A handle for one increment or update with an idempotency key. For the `quorate` command and the bindings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_idempotency_key(mut self, key: Option<dynamo::ident::idempotency::IdempotencyKey>) -> Self {
+        self.defaults.idempotency_key = key;
+        self
+    }
+
     /// Applies the level, `r` and `w` of a consistency. For the `quorate` command and the bindings.
     #[doc(hidden)]
     #[must_use]
@@ -283,7 +291,7 @@ impl Bucket {
     }
 
     pub(crate) fn operation(&self, key: impl IntoBytes, action: Action) -> Operation {
-        let action = self.defaults.with_expiry(action);
+        let action = self.defaults.apply_to(action);
         Operation { address: self.address(key), consistency: self.defaults().consistency, action }
     }
 
@@ -331,7 +339,7 @@ impl Bucket {
     }
 
     fn request(&self, key: impl IntoBytes, action: Action) -> Request {
-        Request::new(Arc::clone(&self.handle), self.defaults(), self.address(key), self.defaults.with_expiry(action))
+        Request::new(Arc::clone(&self.handle), self.defaults(), self.address(key), self.defaults.apply_to(action))
     }
 }
 

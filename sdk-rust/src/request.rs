@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    ident::OpId,
+    ident::{OpId, idempotency::IdempotencyKey},
     layout::Level,
     operation::{Action, Address, Basis, Consistency, Operation, Reply, TTL_IS_CLOCK_FROM},
     released,
@@ -90,10 +90,13 @@ pub(crate) struct Defaults {
     pub(crate) trace: Option<TraceContext>,
     /// Whether the requests may overtake others on their keys.
     pub(crate) is_unordered: bool,
+    /// Set only on the handle of a single increment or update.
+    pub(crate) idempotency_key: Option<IdempotencyKey>,
 }
 
 impl Defaults {
-    pub(crate) fn with_expiry(&self, mut action: Action) -> Action {
+    pub(crate) fn apply_to(&self, mut action: Action) -> Action {
+        self.idempotency_key.into_iter().for_each(|key| action.set_idempotency_key(key));
         if let Action::Put { ttl_ms: ttl @ 0, .. }
         | Action::PutIfAbsent { ttl_ms: ttl @ 0, .. }
         | Action::Increment { ttl_ms: ttl @ 0, .. }
@@ -363,6 +366,33 @@ impl Put {
     pub fn beside(self) -> Self {
         self.as_sibling()
     }
+}
+
+impl Update {
+    /// Makes the change count once, even if the application repeats it with the same key, from any client.
+    ///
+    /// The counter, set or map remembers the key for at least 30 seconds, and until 256 later keys. A different change
+    /// with a remembered key fails with [`Error::InvalidRequest`]. Requires cluster version 5.
+    ///
+    /// ```no_run
+    /// # async fn example(shop: quorate::Bucket) -> Result<(), quorate::Error> {
+    /// shop.counter("sold").add(2).idempotency_key("order-17").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn idempotency_key(self, key: impl AsRef<[u8]>) -> Self {
+        if matches!(&self.0.stage, Stage::New(operation) if !operation.action.is_update()) {
+            return Self(self.0.failing(Error::invalid("setting a score takes no idempotency key; nothing was sent")));
+        }
+        Self(match idempotency_key(key.as_ref()) {
+            Ok(key) => self.0.change(|operation| operation.action.set_idempotency_key(key)),
+            Err(error) => self.0.failing(error),
+        })
+    }
+}
+
+pub(crate) fn idempotency_key(key: &[u8]) -> Result<IdempotencyKey, Error> {
+    IdempotencyKey::new(key).ok_or_else(|| Error::invalid("the idempotency key must not be empty; nothing was sent"))
 }
 
 /// Zero often means "no expiry" elsewhere, but here it would discard the key's whole content.

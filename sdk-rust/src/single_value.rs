@@ -25,7 +25,8 @@ impl Bucket {
     /// A missing key counts as 0. The counter is stored as decimal text, so `put` can set it and `get` can read it. It
     /// keeps its expiry time, unless the bucket handle has a [`ttl`](Bucket::ttl), which every increment resets.
     ///
-    /// After an error with [`Error::maybe_applied`], the increment may or may not have been applied.
+    /// After an error with [`Error::maybe_applied`], the increment may or may not have been applied. To repeat it safely,
+    /// use [`increment_once`](Bucket::increment_once).
     ///
     /// ```no_run
     /// # async fn example(strong: quorate::Bucket) -> Result<(), quorate::Error> {
@@ -75,6 +76,28 @@ impl Bucket {
         self.without_client_level().add(key.into_bytes(), by, bounds, ttl, None).await
     }
 
+    /// Like [`increment_within`](Bucket::increment_within), but counts once, even if the application repeats it with the
+    /// same idempotency key. A repeat returns the first result. See
+    /// [`Update::idempotency_key`](crate::types::Update::idempotency_key) for the limits.
+    ///
+    /// ```no_run
+    /// # async fn example(stock: quorate::Bucket) -> Result<(), quorate::Error> {
+    /// let left = stock.increment_once("tea", -2, 0.., None, "order-17").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn increment_once(
+        &self,
+        key: impl IntoBytes,
+        by: i64,
+        range: impl RangeBounds<i64>,
+        ttl: Option<Duration>,
+        idempotency_key: impl AsRef<[u8]>,
+    ) -> Result<i64, Error> {
+        let idempotency_key = request::idempotency_key(idempotency_key.as_ref())?;
+        self.clone().with_idempotency_key(Some(idempotency_key)).increment_within(key, by, range, ttl).await
+    }
+
     /// Rejects a sum whose absolute value exceeds `magnitude_max`. The call's position among the client's calls on the
     /// key is fixed immediately.
     pub(crate) fn add(
@@ -88,9 +111,11 @@ impl Bucket {
         let until = deadline::after(self.defaults().timeout);
         let ttl = ttl_if_new.or(self.defaults().ttl);
         let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
-        let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl, bounds };
+        let idempotency_key = self.defaults().idempotency_key;
+        let increment =
+            Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl, bounds, idempotency_key };
         let ttl_ms = ttl.map_or(0, request::ttl_ms);
-        if !self.handle().shared.may_have_increments(bounds.is_some()) {
+        if idempotency_key.is_none() && !self.handle().shared.may_have_increments(bounds.is_some()) {
             return self.add_in_client(key, increment, ttl_ms, until);
         }
         let action = Action::Increment { increment, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
@@ -107,7 +132,8 @@ impl Bucket {
         ttl_ms: u64,
         until: Instant,
     ) -> Result<i64, Error> {
-        let may_be_too_old = self.handle().shared.has_lacked_increments();
+        // The fallback could not remember an idempotency key.
+        let may_be_too_old = increment.idempotency_key.is_none() && self.handle().shared.has_lacked_increments();
         match result {
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
                 let sum = siblings.first().and_then(|sum| str::from_utf8(&sum.value).ok()?.parse().ok());

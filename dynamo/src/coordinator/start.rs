@@ -285,7 +285,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             let (expires, rule) = (expiry(state.now_wall_ms, ttl_ms), state.consistency.rule);
             ReadStage::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Read)
         }
-        Action::Update { ref changes, is_retry, op_id, seen_clock, ttl_ms } => {
+        Action::Update { ref changes, is_retry, op_id, seen_clock, ttl_ms, .. } => {
             let (has_notes, retention) = (shared.config.has_fences, shared.retention(state, op_id, is_retry));
             let update = Some(Box::new(UpdateTerms { is_retry, has_notes, retention, ..UpdateTerms::default() }));
             let (content, expires) = (content_of(changes, None, shared)?, expiry(state.now_wall_ms, ttl_ms));

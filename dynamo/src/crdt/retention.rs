@@ -20,21 +20,21 @@ use super::{
     Dot, Entry, Item, Mark, State, Writer,
     attempts::{Note, Status},
     time::{OFFSET_LANE, REGION_MASK},
-    update::{Attempt, count},
+    update::{Attempt, Change, Update, count},
 };
 use crate::{
     bug::{self, Bug},
     hlc::{self, clock_of},
-    ident::OpId,
+    ident::{
+        OpId,
+        idempotency::{self, IdempotencyKey},
+    },
     operation::{ErrorCode, Failure},
 };
 
-/// The sequence number of every operation that is derived from an idempotency key. Clients number their own operations
-/// from the next one.
+/// The sequence number of the operations that HTTP derives from idempotency keys before cluster version 5. Clients
+/// number their own operations from the next one.
 pub const IDEMPOTENT_SEQUENCE: u64 = 1;
-
-/// An idempotency key is kept this long, unless [`Bounds::keys`] later ones arrive first.
-const KEY_WINDOW_MS: u64 = 30_000;
 
 /// Clients up to 0.3.0 are not protected by the watermark, so the notes of their retries are kept this much longer.
 const OLD_CLIENT_WINDOW_MS: u64 = 60_000;
@@ -44,6 +44,10 @@ pub(super) const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
 
 /// The reserved lane whose sequence number stores the watermark.
 const WATERMARK_LANE: u64 = u64::from_be_bytes(*b"\0forgot\0");
+
+/// The reserved lanes that record the history of the TTL.
+pub(super) const TTL_LANES: [u64; 3] =
+    [u64::from_be_bytes(*b"\0ttlset\0"), u64::from_be_bytes(*b"\0ttlcut\0"), u64::from_be_bytes(*b"\0ttlend\0")];
 
 /// The space for the notes (deduplication entries) of retries. Those of idempotency keys get the same amount again.
 /// Only bulk updates fill it.
@@ -67,8 +71,10 @@ pub struct Bounds {
     pub notes: usize,
     /// The maximum number of lanes, and likewise of retries, whether settled or not.
     pub attempts_max: usize,
-    /// The number of later idempotency keys that a key survives.
+    /// The number of later idempotency keys that a key survives after its window, unless it is settled.
     pub keys: usize,
+    /// The maximum number of idempotency keys within their window.
+    pub recent_keys: usize,
     /// The number of pending entries that one writer keeps for idempotency keys, for bulk updates, or before cluster
     /// version 4.
     pub retries: usize,
@@ -95,6 +101,8 @@ pub struct Retention {
     /// The clock at which the first attempt in doubt was sent; 0 if the client does not report it.
     pub since: u64,
     pub has_idempotency_key: bool,
+    /// The idempotency key, from cluster version 5 on.
+    pub key: Option<IdempotencyKey>,
 }
 
 /// The retention result that an update reports to its coordinator.
@@ -102,8 +110,6 @@ pub struct Retention {
 pub struct Retained {
     /// Valid once all owners have confirmed the update. `None` if the state has nothing to forget.
     pub checkpoint: Option<Checkpoint>,
-    /// Idempotency keys that were evicted before their time.
-    pub keys_evicted: usize,
 }
 
 /// Idempotency keys and clients' retries have separate bounds, so that neither displaces the other.
@@ -129,9 +135,10 @@ impl Bounds {
         window_ms: 10_000,
         marks: 128,
         settled_notes: 16,
-        notes: 256,
+        notes: idempotency::KEPT_MIN,
         attempts_max: 4_096,
         keys: 512,
+        recent_keys: idempotency::KEPT_MAX,
         retries: 64,
         duplicates: 4_096,
     };
@@ -151,11 +158,30 @@ impl Checkpoint {
 
 impl Pool {
     fn of(operation: OpId) -> Self {
-        if operation.sequence == IDEMPOTENT_SEQUENCE { Self::Keys } else { Self::Retries }
+        if operation.is_idempotent() || operation.sequence == IDEMPOTENT_SEQUENCE { Self::Keys } else { Self::Retries }
     }
 }
 
 impl Attempt {
+    /// Gives an update with an idempotency key the ID that every node derives. No node can tell whether another has had
+    /// the same request, so it is always a retry.
+    pub(crate) fn with_idempotent_id(self, update: &Update, state: &State) -> Self {
+        // An HTTP request may have been applied under its other ID, before the upgrade was finalized.
+        let is_applied = self.operation.sequence == IDEMPOTENT_SEQUENCE && state.has_operation(self.operation);
+        let Some(key) = self.retention.key.filter(|_| !is_applied) else { return self };
+        // Changes of different names commute, and a repeat may list them in another order.
+        let mut request = update.clone();
+        for changes in request.changes.split_mut(|change| *change == Change::Clear) {
+            changes.sort_by(|one, other| one.name().cmp(&other.name()));
+        }
+        Self { operation: key.op_id(&request.encode()), is_retry: true, ..self }
+    }
+
+    /// Whether an idempotency key with this tick must be remembered, whatever the bounds.
+    fn is_recent(&self, tick: u64) -> bool {
+        self.now.saturating_sub(tick) < clock_of(idempotency::WINDOW_MS)
+    }
+
     /// The tick of its notes, if its update has this one.
     pub(super) fn note_tick(&self, tick: u64) -> u64 {
         let is_old_client = self.retention.since == 0 && Pool::of(self.operation) == Pool::Retries;
@@ -172,7 +198,7 @@ impl Attempt {
         let Retention { bounds, region, poll_age_ms, .. } = &self.retention;
         let window_ms = match Pool::of(operation) {
             _ if region.is_some_and(|region| (region ^ tick) & REGION_MASK != 0) => OTHER_REGION_WINDOW_MS,
-            Pool::Keys => KEY_WINDOW_MS,
+            Pool::Keys => idempotency::WINDOW_MS,
             Pool::Retries => bounds.window_ms,
         };
         self.now.saturating_sub(tick) >= clock_of(window_ms + poll_age_ms)
@@ -197,7 +223,10 @@ impl State {
     /// for this one. Clients up to 0.3.0 do not report when they began, and are never refused.
     pub(super) fn admit_retry(&self, attempt: &Attempt, is_full: bool) -> Result<(), Failure> {
         let Retention { since, has_idempotency_key, .. } = attempt.retention;
-        if since == 0 || has_idempotency_key || bug::is_on(Bug::ForgottenRetryApplied) {
+        if has_idempotency_key {
+            return self.admit_key(attempt);
+        }
+        if since == 0 || bug::is_on(Bug::ForgottenRetryApplied) {
             return Ok(());
         }
         // Another node may have dated the attempt, and two clocks can be off in opposite directions.
@@ -205,9 +234,27 @@ impl State {
         if self.clock_at(self.watermark(), attempt) < earliest && !is_full {
             return Ok(());
         }
-        let message = "too many other clients have updated the key to tell whether an earlier attempt was applied, so \
-                       the update was not retried. It counts at most once";
-        Err(Failure { retryable: false, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) })
+        Err(maybe_forgotten())
+    }
+
+    /// Refuses an unknown request whose idempotency key is in use, or can't be remembered for its whole window.
+    fn admit_key(&self, attempt: &Attempt) -> Result<(), Failure> {
+        let (keys, Retention { bounds, since, .. }) = (self.noted(Pool::Keys, attempt), &attempt.retention);
+        let mut known = keys.iter().map(|key| key.operation).chain(self.marks.iter().map(|mark| mark.operation));
+        if known.any(|known| attempt.operation.reuses_key_of(known)) {
+            return Err(Failure::new(ErrorCode::InvalidRequest, idempotency::REUSED));
+        }
+        // The client's own retries may go on for longer than the window.
+        let waited = self.clock_at(attempt.now, attempt).saturating_sub(*since);
+        if *since != 0 && waited >= clock_of(idempotency::WINDOW_MS) && (keys.len() >= bounds.notes || is_bulky(&keys))
+        {
+            return Err(maybe_forgotten());
+        }
+        let recent: Vec<Retry> = keys.into_iter().filter(|key| attempt.is_recent(key.tick)).collect();
+        if recent.len() >= bounds.recent_keys || is_bulky(&recent) {
+            return Err(Failure::new(ErrorCode::Overloaded, idempotency::FULL));
+        }
+        Ok(())
     }
 
     /// Whether the pool of a retry has no space for it.
@@ -226,7 +273,7 @@ impl State {
     /// Forgets what is settled, and what exceeds the bounds, at the end of the update `dot`.
     pub(super) fn forget(&mut self, dot: Dot, attempt: &Attempt, was_full: bool) -> Retained {
         let Retention { bounds, region, has_idempotency_key, .. } = attempt.retention;
-        let (mut forgotten, mut keys_evicted, mut has_excess) = (0, 0, false);
+        let (mut forgotten, mut has_excess) = (0, false);
         if !attempt.has_notes {
             let unnoted = &self.retries() - &self.noted_operations();
             self.fold(&self.oldest_pending(dot.writer, bounds.retries, |it| unnoted.contains(&it)), dot, None);
@@ -242,10 +289,8 @@ impl State {
             let retries = self.noted(pool, attempt);
             has_excess |= retries.len() > kept_min || is_bulky(&retries);
             for retry in self.forget_retries(retries, (kept_min, kept_max), dot, attempt) {
-                match pool {
-                    Pool::Keys if attempt.now.saturating_sub(retry.tick) < clock_of(KEY_WINDOW_MS) => keys_evicted += 1,
-                    Pool::Keys => {}
-                    Pool::Retries => forgotten = forgotten.max(retry.tick),
+                if pool == Pool::Retries {
+                    forgotten = forgotten.max(retry.tick);
                 }
             }
         }
@@ -255,7 +300,7 @@ impl State {
         }
         has_excess |= self.lanes().count() > bounds.marks;
         let seen = self.seen.iter().map(|(&writer, &seq)| Dot { writer, seq });
-        Retained { checkpoint: has_excess.then(|| Checkpoint(seen.collect())), keys_evicted }
+        Retained { checkpoint: has_excess.then(|| Checkpoint(seen.collect())) }
     }
 
     /// Whether it includes everything that a checkpoint covers. A rebuilt record may not.
@@ -285,6 +330,7 @@ impl State {
             let is_excess = limit.is_some_and(|limit| newer >= limit || newer_bytes >= NOTES_BYTES_MAX);
             (newer, newer_bytes) = (newer + 1, newer_bytes + retry.bytes);
             is_excess
+                && !(has_idempotency_key && Pool::of(retry.operation) == Pool::Keys && attempt.is_recent(retry.tick))
         });
         if has_idempotency_key {
             spare_unconfirmed(&mut retries, bounds.attempts_max / 2);
@@ -407,7 +453,8 @@ impl State {
     /// The marks of each client's lane.
     fn lanes(&self) -> impl Iterator<Item = &[Mark]> {
         let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
-        lanes.filter(|lane| ![WATERMARK_LANE, OFFSET_LANE].contains(&lane[0].operation.client))
+        let is_reserved = |lane: u64| [WATERMARK_LANE, OFFSET_LANE].contains(&lane) || TTL_LANES.contains(&lane);
+        lanes.filter(move |lane| !is_reserved(lane[0].operation.client))
     }
 
     /// The highest tick of a forgotten attempt.
@@ -428,6 +475,12 @@ fn spare_unconfirmed(retries: &mut Vec<Retry>, count_max: usize) {
         }
         !is_spared
     });
+}
+
+fn maybe_forgotten() -> Failure {
+    let message = "too many other clients have updated the key to tell whether an earlier attempt was applied, so the \
+                   update was not retried. It counts at most once";
+    Failure { retryable: false, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) }
 }
 
 fn is_bulky(retries: &[Retry]) -> bool {

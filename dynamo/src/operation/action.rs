@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{Basis, ErrorCode, Failure};
-use crate::ident::OpId;
+use crate::ident::{OpId, idempotency::IdempotencyKey};
 
 /// The maximum length of an increment's result as text. An increment is answered like a read, but is not safe to
 /// repeat. A node therefore never replaces a reply whose values are this short with a request to try again.
@@ -27,7 +27,14 @@ pub enum Action {
     /// In a strong bucket: add to a number. It is answered like a read of the sum.
     Increment { increment: Increment, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
     /// Apply an encoded [`crate::crdt::update::Update`]. `is_retry` if an earlier attempt may have been applied.
-    Update { changes: Bytes, is_retry: bool, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    Update {
+        changes: Bytes,
+        is_retry: bool,
+        idempotency_key: Option<IdempotencyKey>,
+        op_id: OpId,
+        seen_clock: u64,
+        ttl_ms: u64,
+    },
     /// Extend the expiry of the key's values. It is answered like a read without values.
     Touch { op_id: OpId, seen_clock: u64, ttl_ms: u64 },
 }
@@ -51,6 +58,7 @@ pub struct Increment {
     pub resets_ttl: bool,
     /// The lowest and highest allowed sum. A sum outside this range is a conflict.
     pub bounds: Option<(i64, i64)>,
+    pub idempotency_key: Option<IdempotencyKey>,
 }
 
 impl Action {
@@ -59,7 +67,7 @@ impl Action {
     }
 
     pub fn update(changes: Bytes, ttl_ms: u64) -> Self {
-        Self::Update { changes, is_retry: false, op_id: OpId::NONE, seen_clock: 0, ttl_ms }
+        Self::Update { changes, is_retry: false, idempotency_key: None, op_id: OpId::NONE, seen_clock: 0, ttl_ms }
     }
 
     #[inline]
@@ -110,6 +118,27 @@ impl Action {
         }
     }
 
+    pub fn idempotency_key(&self) -> Option<IdempotencyKey> {
+        match self {
+            Self::Increment { increment, .. } => increment.idempotency_key,
+            Self::Update { idempotency_key, .. } => *idempotency_key,
+            Self::Get { .. }
+            | Self::Put { .. }
+            | Self::PutIfAbsent { .. }
+            | Self::Delete { .. }
+            | Self::Touch { .. } => None,
+        }
+    }
+
+    /// Does nothing unless it is an increment or an update.
+    pub fn set_idempotency_key(&mut self, key: IdempotencyKey) {
+        if let Self::Increment { increment: Increment { idempotency_key, .. }, .. }
+        | Self::Update { idempotency_key, .. } = self
+        {
+            *idempotency_key = Some(key);
+        }
+    }
+
     pub(crate) fn id_and_clock_mut(&mut self) -> Option<(&mut OpId, &mut u64)> {
         match self {
             Self::Get { .. } => None,
@@ -145,6 +174,12 @@ impl Increment {
             ))),
             Some(sum) => Ok(sum),
         }
+    }
+
+    /// The ID by which a repeat is recognized, if it has an idempotency key.
+    pub(crate) fn idempotent_id(&self) -> Option<OpId> {
+        let (minimum, maximum) = self.bounds.unwrap_or((i64::MIN, i64::MAX));
+        Some(self.idempotency_key?.op_id([self.by, minimum, maximum].map(i64::to_le_bytes).as_flattened()))
     }
 
     pub(crate) fn out_of_bounds(&self) -> Failure {

@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use super::{
     ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_GUARD, FLAGS_REGISTER,
-    FORMAT, GUARD_HEAD_BYTES, HAS_REVISIONS, KIND_EXPIRES, KIND_VALUE, MANY_PINS, PIN_BYTES, REVISION_BYTES, Record,
-    RecordError, SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum, checksum,
+    FORMAT, GUARD_HEAD_BYTES, HAS_REVISIONS, KIND_EXPIRES, KIND_VALUE, MANY_APPLIED, MANY_PINS, PIN_BYTES,
+    REVISION_BYTES, Record, RecordError, SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum,
+    checksum,
 };
 use crate::{
     ident::{OpId, StoreKey},
@@ -276,14 +277,18 @@ impl<'r> Parts<'r> {
         let (common, acceptor) = split_acceptor(bytes);
         let (head, body) = common.split_at(BODY_AT);
         let count = |at: usize| u32::from_le_bytes(chunk(&head[at..at + 4])) as usize;
-        let (entry_count, version_count, spent_count) = (count(18), count(22), usize::from(head[26]));
+        let (entry_count, version_count, mut spent_count) = (count(18), count(22), usize::from(head[26]));
         let (bucket_bytes, key_bytes) = (usize::from(head[27]), usize::from(u16::from_le_bytes([head[28], head[29]])));
-        let (entries, body) = body.split_at_checked(entry_count.checked_mul(ENTRY_BYTES)?)?;
-        let (spent, mut body) = body.split_at_checked(spent_count * SPENT_BYTES)?;
+        let (entries, mut body) = body.split_at_checked(entry_count.checked_mul(ENTRY_BYTES)?)?;
+        if head[26] == MANY_APPLIED {
+            let many = u32::from_le_bytes(chunk(body.split_off(..size_of::<u32>())?)) as usize;
+            spent_count = Some(many).filter(|many| *many >= spent_count)?;
+        }
+        let (spent, mut body) = body.split_at_checked(spent_count.checked_mul(SPENT_BYTES)?)?;
         let guard = if head[1] == FLAGS_GUARD { Some(RawGuard::take(&mut body)?) } else { None };
         let (body, key) = body.split_at_checked(body.len().checked_sub(key_bytes)?)?;
         let (versions, bucket) = body.split_at_checked(body.len().checked_sub(bucket_bytes)?)?;
-        let spent_max = if acceptor.is_empty() { SPENT_RECENT_MAX } else { applied::ENTRIES_MAX };
+        let spent_max = if acceptor.is_empty() { SPENT_RECENT_MAX } else { applied::ENTRIES_WITH_KEYS_MAX };
         if version_count.checked_mul(VERSION_BYTES)? > versions.len() || spent_count > spent_max {
             return None;
         }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{
     BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_REGISTER, FORMAT, HAS_REVISIONS, KIND_EXPIRES,
-    KIND_VALUE, MANY_PINS, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
+    KIND_VALUE, MANY_APPLIED, MANY_PINS, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
 };
 use crate::{
     operation::Address,
@@ -29,7 +29,11 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
     for (chunk, spent) in bytes[spent_at..].as_chunks_mut().0.iter_mut().zip(&object.spent) {
         *chunk = pair(spent.clock, spent.hash);
     }
-    for applied in object.register.iter().flat_map(|register| &register.applied) {
+    let applied = object.register.as_ref().map_or(&[][..], |register| &register.applied);
+    if applied.len() >= usize::from(MANY_APPLIED) {
+        bytes.extend(u32::try_from(applied.len()).expect("an object fits into memory").to_le_bytes());
+    }
+    for applied in applied {
         bytes.extend_from_slice(&pair(applied.client, applied.sequence));
     }
     if let Some(guard) = object.guard.as_ref().filter(|_| object.register.is_none()) {
@@ -76,7 +80,7 @@ fn put_counts(bytes: &mut [u8], address: &Address, object: &Object) {
     bytes[18..22].copy_from_slice(&count(object.context.len()));
     bytes[22..26].copy_from_slice(&count(object.versions.len()));
     let remembered = object.register.as_ref().map_or(object.spent.len(), |register| register.applied.len());
-    bytes[26] = u8::try_from(remembered).expect("the memory of operations is bounded");
+    bytes[26] = u8::try_from(remembered).unwrap_or(MANY_APPLIED);
     bytes[27] = u8::try_from(address.bucket.len()).expect("bucket names are short");
     bytes[28..30].copy_from_slice(&u16::try_from(address.key.len()).expect("keys are short").to_le_bytes());
 }

@@ -141,6 +141,7 @@ pub(super) fn mint(
         let birth = if is_reborn { inner.seq } else { 1 };
         let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
         let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
+        let attempt = attempt.with_idempotent_id(&update, &joined.state);
         joined.update(&update, &attempt, now, write.expires)?
     };
     if !update.only_removes() {

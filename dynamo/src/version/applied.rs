@@ -11,13 +11,14 @@
 //!
 //! The stored form is [`Register::applied`](super::register::Register::applied): the unstamped writes, latest first;
 //! then, once a stamped write has arrived, [`OpId::NONE`], the watermark, and each lane, followed by the result of its
-//! increment if it has one.
+//! increment if it has one; then, if it has [idempotency keys](crate::ident::idempotency), [`OpId::NONE`] again, and the ID of
+//! each, oldest first, followed by its result and its time.
 
 use alloc::vec::Vec;
 
 use crate::{
     bug::{self, Bug},
-    ident::OpId,
+    ident::{OpId, idempotency},
 };
 
 /// The maximum number of lanes that a register remembers.
@@ -27,8 +28,11 @@ pub const LANES_MAX: usize = 64;
 const UNSTAMPED_MAX: usize = 64;
 const UNSTAMPED_BY_CLIENT_MAX: usize = 4;
 
-/// The maximum number of entries in the stored form.
+/// The maximum number of entries in the stored form, without idempotency keys.
 pub const ENTRIES_MAX: usize = UNSTAMPED_MAX + 2 + 2 * LANES_MAX;
+
+/// The same with them.
+pub const ENTRIES_WITH_KEYS_MAX: usize = ENTRIES_MAX + 1 + 2 * idempotency::KEPT_MAX;
 
 /// The `sequence` that marks an entry whose `client` field holds the increment result of the preceding lane. No stamp
 /// is this low.
@@ -40,6 +44,28 @@ pub struct Applied {
     /// `None` until the first stamped write.
     watermark: Option<u64>,
     lanes: Vec<Lane>,
+    keys: Vec<KeyedIncrement>,
+}
+
+/// An applied increment that had an idempotency key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct KeyedIncrement {
+    id: OpId,
+    sum: i64,
+    wall_ms: u64,
+}
+
+/// What a register knows about the idempotency key of an increment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyStatus {
+    New,
+    Applied {
+        sum: i64,
+    },
+    /// A different increment had the key.
+    Reused,
+    /// It is new, but there is no space to remember it.
+    Full,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +94,14 @@ impl Applied {
         let mut applied = Self { unstamped: parts.next().unwrap_or_default().to_vec(), ..Self::default() };
         let Some((watermark, lanes)) = parts.next().and_then(<[OpId]>::split_first) else { return applied };
         applied.watermark = Some(watermark.sequence);
+        let mut parts = lanes.splitn(2, OpId::is_none);
+        let (lanes, keys) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let keyed = |&[id, result]: &[OpId; 2]| KeyedIncrement {
+            id,
+            sum: result.client.cast_signed(),
+            wall_ms: result.sequence,
+        };
+        applied.keys = keys.as_chunks().0.iter().map(keyed).collect();
         for &entry in lanes {
             match applied.lanes.last_mut() {
                 Some(lane) if entry.sequence == SUM => lane.sum = Some(entry.client.cast_signed()),
@@ -85,6 +119,10 @@ impl Applied {
         for Lane { last, sum } in self.lanes {
             entries.push(last);
             entries.extend(sum.map(|sum| OpId { client: sum.cast_unsigned(), sequence: SUM }));
+        }
+        entries.extend((!self.keys.is_empty()).then_some(OpId::NONE));
+        for KeyedIncrement { id, sum, wall_ms } in self.keys {
+            entries.extend([id, OpId { client: sum.cast_unsigned(), sequence: wall_ms }]);
         }
         entries
     }
@@ -145,6 +183,32 @@ impl Applied {
             *watermark = evicted.last.sequence.max(*watermark);
         }
         self.lanes.truncate(lanes_max);
+    }
+
+    pub fn recall_key(&self, id: OpId, wall_ms: u64) -> KeyStatus {
+        match self.keys.iter().find(|key| key.id == id || id.reuses_key_of(key.id)) {
+            Some(key) if key.id == id => KeyStatus::Applied { sum: key.sum },
+            Some(_) => KeyStatus::Reused,
+            None if self.keys.len() - self.outdated_keys(wall_ms) >= idempotency::KEPT_MAX => KeyStatus::Full,
+            None => KeyStatus::New,
+        }
+    }
+
+    /// Notes that an increment with a new idempotency key was applied. The register must have lanes.
+    pub fn remember_key(&mut self, id: OpId, sum: i64, wall_ms: u64) {
+        self.keys.push(KeyedIncrement { id, sum, wall_ms });
+    }
+
+    /// Forgets the idempotency keys that are past their window, except for the latest.
+    pub fn forget_keys(&mut self, wall_ms: u64) {
+        self.keys.drain(..self.outdated_keys(wall_ms));
+    }
+
+    /// How many of the oldest keys may be forgotten. A time far in the future comes from a clock that was wrong, and
+    /// must not keep the table full until then.
+    fn outdated_keys(&self, wall_ms: u64) -> usize {
+        let excess = &self.keys[..self.keys.len().saturating_sub(idempotency::KEPT_MIN)];
+        excess.iter().take_while(|key| wall_ms.abs_diff(key.wall_ms) >= idempotency::WINDOW_MS).count()
     }
 
     fn remember_unstamped(&mut self, op_id: OpId) {

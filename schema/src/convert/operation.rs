@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dynamo::{
     command::{Attempt, Command},
-    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_stored_name},
+    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, idempotency::IdempotencyKey, is_stored_name},
     layout::NodeIndex,
     operation::{Action, Address, Basis, Consistency, Failure, Increment, Operation, Waiter},
     released, token,
@@ -78,7 +78,13 @@ pub fn encode_attempts<'a>(
     }
 }
 
-pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operation, attempt: Attempt) {
+pub fn encode_operation(mut wire: wire::operation::Builder<'_>, operation: &Operation, attempt: Attempt) {
+    if let Some(key) = operation.action.idempotency_key() {
+        let (mut idempotent, key) = (wire.init_idempotent(), u128::from_be_bytes(key.0));
+        idempotent.set_key_high((key >> 64) as u64);
+        idempotent.set_key_low(key as u64);
+        wire = idempotent.init_operation();
+    }
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
     match &operation.action {
         Action::Increment { increment: add, op_id, seen_clock, ttl_ms } => {
@@ -105,7 +111,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             }
             encode_consistency(increment.init_consistency(), &operation.consistency);
         }
-        Action::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
+        Action::Update { changes, is_retry, op_id, seen_clock, ttl_ms, .. } => {
             let mut update = wire.init_update();
             update.set_bucket(bucket);
             update.set_key(key);
@@ -251,6 +257,7 @@ struct Draft {
     key: Span,
     consistency: Consistency,
     action: DraftAction,
+    idempotency_key: Option<IdempotencyKey>,
     attempt: Attempt,
 }
 
@@ -269,7 +276,7 @@ impl Draft {
             None => Bytes::from_static(BUCKET_DEFAULT.as_bytes()),
             Some(span) => bytes.slice(span),
         };
-        let action = match self.action {
+        let mut action = match self.action {
             DraftAction::Ready(action) => action,
             DraftAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms } => {
                 let (value, basis) = (bytes.slice(value), basis.map_context(|span| bytes.slice(span)));
@@ -281,10 +288,16 @@ impl Draft {
             DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms } => {
                 Action::PutIfAbsent { value: bytes.slice(value), hash, waiter, op_id, seen_clock, ttl_ms }
             }
-            DraftAction::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
-                Action::Update { changes: bytes.slice(changes), is_retry, op_id, seen_clock, ttl_ms }
-            }
+            DraftAction::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => Action::Update {
+                changes: bytes.slice(changes),
+                is_retry,
+                idempotency_key: None,
+                op_id,
+                seen_clock,
+                ttl_ms,
+            },
         };
+        self.idempotency_key.into_iter().for_each(|key| action.set_idempotency_key(key));
         let address = Address::new(bucket, bytes.slice(self.key));
         Command { operation: Operation { address, consistency: self.consistency, action }, attempt: self.attempt }
     }
@@ -323,14 +336,28 @@ impl Reading {
             }
             Ok(wire::operation::Update(update)) => self.update(update.map_err(|error| malformed("update", error))?),
             Ok(wire::operation::Touch(touch)) => self.touch(touch.map_err(|error| malformed("touch", error))?),
+            Ok(wire::operation::Idempotent(idempotent)) => {
+                self.idempotent(idempotent.map_err(|error| malformed("idempotent", error))?)
+            }
             Err(unknown) => {
                 Err(invalid("operation", format_args!("kind {} is unknown to this node", unknown.0)).into())
             }
         }
     }
 
+    fn idempotent(&mut self, wire: wire::idempotent::Reader<'_>) -> Result<Draft, Refusal> {
+        use wire::operation::{BoundedIncrement, Increment, Update};
+        let operation = wire.get_operation().map_err(|error| malformed("operation", error))?;
+        if !matches!(operation.which(), Ok(Increment(_) | BoundedIncrement(_) | Update(_))) {
+            return Err(invalid("idempotent", "only increments and updates can have an idempotency key").into());
+        }
+        let key = IdempotencyKey(whole(wire.get_key_high(), wire.get_key_low()).to_be_bytes());
+        Ok(Draft { idempotency_key: Some(key), ..self.operation(operation)? })
+    }
+
     fn get(&mut self, get: wire::get::Reader<'_>) -> Result<Draft, Refusal> {
         Ok(Draft {
+            idempotency_key: None,
             bucket: self.bucket(get.get_bucket())?,
             key: self.key(get.get_key())?,
             attempt: Attempt::default(),
@@ -371,13 +398,14 @@ impl Reading {
             Some(basis) => DraftAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms },
             None => DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms },
         };
-        Ok(Draft { bucket, key, consistency, action, attempt })
+        Ok(Draft { bucket, key, consistency, action, idempotency_key: None, attempt })
     }
 
     fn increment(&mut self, wire: wire::increment::Reader<'_>, bounds: Option<(i64, i64)>) -> Result<Draft, Refusal> {
         let (magnitude_max, resets_ttl) = (wire.get_magnitude_max(), wire.get_resets_ttl());
-        let increment = Increment { by: wire.get_by(), magnitude_max, resets_ttl, bounds };
+        let increment = Increment { by: wire.get_by(), magnitude_max, resets_ttl, bounds, idempotency_key: None };
         Ok(Draft {
+            idempotency_key: None,
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
             attempt: decode_attempt(wire.get_attempt())?,
@@ -393,6 +421,7 @@ impl Reading {
 
     fn update(&mut self, wire: wire::update::Reader<'_>) -> Result<Draft, Refusal> {
         Ok(Draft {
+            idempotency_key: None,
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
             attempt: decode_attempt(wire.get_attempt())?,
@@ -409,6 +438,7 @@ impl Reading {
 
     fn touch(&mut self, wire: wire::touch::Reader<'_>) -> Result<Draft, Refusal> {
         Ok(Draft {
+            idempotency_key: None,
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
             attempt: decode_attempt(wire.get_attempt())?,
@@ -420,6 +450,7 @@ impl Reading {
     fn delete(&mut self, delete: wire::delete::Reader<'_>) -> Result<Draft, Refusal> {
         let basis = self.context(delete.get_context())?.map_or(Basis::Local, Basis::Context);
         Ok(Draft {
+            idempotency_key: None,
             bucket: self.bucket(delete.get_bucket())?,
             key: self.key(delete.get_key())?,
             attempt: decode_attempt(delete.get_attempt())?,

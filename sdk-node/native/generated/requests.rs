@@ -28,8 +28,8 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             RequestKind::from(Ask::CompareAndSet(put, expected))
         }
         Opcode::Increment => {
-            let (key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number,) = (text(rest)?, rest.try_get_i64_le()?, list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), time(rest)?, time(rest)?, count(rest)? != 0,);
-            RequestKind::from(Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new, bucket_ttl, magnitude_max: is_number.then_some(SAFE_INTEGER_MAX) })
+            let (key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number, idempotency_key,) = (text(rest)?, rest.try_get_i64_le()?, list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), time(rest)?, time(rest)?, count(rest)? != 0, list(rest, text)?.pop(),);
+            RequestKind::from(Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new, bucket_ttl, magnitude_max: is_number.then_some(SAFE_INTEGER_MAX) }.once(idempotency_key))
         }
         Opcode::Touch => {
             let (key, ttl,) = (text(rest)?, time(rest)?.ok_or(Malformed)?,);
@@ -65,8 +65,8 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             })
         }
         Opcode::Edit => {
-            let (key, kind, edits, ttl,) = (text(rest)?, kind(rest)?, list(rest, edit)?, time(rest)?,);
-            RequestKind::from(Request::Edit { key, kind, edits, ttl })
+            let (key, kind, edits, ttl, idempotency_key,) = (text(rest)?, kind(rest)?, list(rest, edit)?, time(rest)?, list(rest, text)?.pop(),);
+            RequestKind::from(Request::Edit { key, kind, edits, ttl }.once(idempotency_key))
         }
         Opcode::View => {
             let (key, kind,) = (text(rest)?, kind(rest)?,);

@@ -11,7 +11,7 @@ export interface Arguments {
     [Opcode.Put]: [put: Put];
     [Opcode.PutUntil]: [put: Put, expires_at: number];
     [Opcode.CompareAndSet]: [put: Put, expected: Value];
-    [Opcode.Increment]: [key: Key, by: bigint, minimum: bigint | undefined, maximum: bigint | undefined, ttl_if_new: number, bucket_ttl: number, is_number: boolean];
+    [Opcode.Increment]: [key: Key, by: bigint, minimum: bigint | undefined, maximum: bigint | undefined, ttl_if_new: number, bucket_ttl: number, is_number: boolean, idempotency_key: Key | undefined];
     [Opcode.Touch]: [key: Key, ttl: number];
     [Opcode.Expire]: [key: Key, ttl: number];
     [Opcode.Delete]: [entry: Delete];
@@ -19,7 +19,7 @@ export interface Arguments {
     [Opcode.PutMany]: [entries: readonly Put[]];
     [Opcode.DeleteMany]: [keys: readonly Delete[]];
     [Opcode.ListPage]: [prefix: Key, start: Key, end: Key, after: Key, limit: number | undefined, reverse: boolean, values: boolean];
-    [Opcode.Edit]: [key: Key, kind: DataType, edits: readonly Edit[], ttl: number];
+    [Opcode.Edit]: [key: Key, kind: DataType, edits: readonly Edit[], ttl: number, idempotency_key: Key | undefined];
     [Opcode.View]: [key: Key, kind: DataType];
     [Opcode.Top]: [key: Key, count: number];
     [Opcode.GroupCount]: [];
@@ -75,7 +75,7 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.put(put);
         request.text(expected);
     },
-    [Opcode.Increment](request, [key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number]) {
+    [Opcode.Increment](request, [key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number, idempotency_key]) {
         request.text(key);
         request.integer(by);
         request.optional(minimum, (bound) => request.integer(bound));
@@ -83,6 +83,7 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.time(ttl_if_new);
         request.time(bucket_ttl);
         request.count(is_number ? 1 : 0);
+        request.optional(idempotency_key, (key) => request.text(key));
     },
     [Opcode.Touch](request, [key, ttl]) {
         request.text(key);
@@ -113,11 +114,12 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.count(reverse ? 1 : 0);
         request.count(values ? 1 : 0);
     },
-    [Opcode.Edit](request, [key, kind, edits, ttl]) {
+    [Opcode.Edit](request, [key, kind, edits, ttl, idempotency_key]) {
         request.text(key);
         request.count(kind);
         request.list(edits, (edit) => request.edit(edit));
         request.time(ttl);
+        request.optional(idempotency_key, (key) => request.text(key));
     },
     [Opcode.View](request, [key, kind]) {
         request.text(key);

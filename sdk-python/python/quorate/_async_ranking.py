@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from quorate import _contents, _native
 from quorate._native import Stored
-from quorate._types import Duration, Level
+from quorate._types import Data, Duration, Level
 from quorate.values import RankingPage
 
 # isort: split
@@ -36,11 +36,13 @@ class AsyncRanking:
         by: int = 1,
         *,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by`, which may be negative, to a member's score. A new member starts at 0."""
-        return await AsyncCounter(self._calls, _member(member)).add(by, ttl=ttl, level=level, timeout=timeout)
+        counter = AsyncCounter(self._calls, _member(member))
+        return await counter.add(by, ttl=ttl, idempotency_key=idempotency_key, level=level, timeout=timeout)
 
     async def set(
         self,

@@ -376,6 +376,7 @@ class _Keyspace(Generic[T]):
         minimum: int | None = None,
         maximum: int | None = None,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         timeout: Duration | None = None,
     ) -> int:
         """Atomically adds `by` to a counter and returns the new value. Requires a strong bucket.
@@ -387,13 +388,16 @@ class _Keyspace(Generic[T]):
         Without it the counter keeps its expiry time, unless the bucket has a default `ttl`, which every increment
         resets.
 
+        A call that is repeated with the same `idempotency_key`, from any client, counts once and returns the first
+        result. The counter remembers that key for at least 30 seconds, and until 256 later ones.
+
         >>> visits = db.bucket("strong")
         >>> visits.increment("visits of ann")
         1
         >>> visits.increment("visits of ann", 9)
         10
         """
-        total = self._calls.increment(key, by, minimum, maximum, ttl, timeout)
+        total = self._calls.increment(key, by, minimum, maximum, ttl, idempotency_key, timeout)
         return int(total[0])
 
     @overload

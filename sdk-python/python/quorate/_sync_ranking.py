@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from quorate import _contents, _native
 from quorate._native import Stored
-from quorate._types import Duration, Level
+from quorate._types import Data, Duration, Level
 from quorate.values import RankingPage
 
 # isort: split
@@ -32,11 +32,13 @@ class Ranking:
         by: int = 1,
         *,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by`, which may be negative, to a member's score. A new member starts at 0."""
-        return Counter(self._calls, _member(member)).add(by, ttl=ttl, level=level, timeout=timeout)
+        counter = Counter(self._calls, _member(member))
+        return counter.add(by, ttl=ttl, idempotency_key=idempotency_key, level=level, timeout=timeout)
 
     def set(
         self,

@@ -102,7 +102,7 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (key, by, minimum, maximum, ttl, timeout, /))]
+            #[pyo3(signature = (key, by, minimum, maximum, ttl, idempotency_key, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn increment<'py>(
                 this: &Bound<'py, Self>,
@@ -111,6 +111,7 @@ macro_rules! with_calls {
                 minimum: Optional<'_, 'py>,
                 maximum: Optional<'_, 'py>,
                 ttl: Optional<'_, 'py>,
+                idempotency_key: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
@@ -120,7 +121,8 @@ macro_rules! with_calls {
                 let minimum = minimum.map(|bound| argument::integer(bound, "minimum")).transpose()?;
                 let maximum = maximum.map(|bound| argument::integer(bound, "maximum")).transpose()?;
                 let ttl = argument::duration(ttl, "ttl")?;
-                let request = Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new: ttl, bucket_ttl: None, magnitude_max: None };
+                let idempotency_key = idempotency_key.map(|key| argument::data(key, "idempotency_key")).transpose()?;
+                let request = Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new: ttl, bucket_ttl: None, magnitude_max: None }.once(idempotency_key);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -261,7 +263,7 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Page))
             }
 
-            #[pyo3(signature = (key, kind, edits, ttl, level, timeout, /))]
+            #[pyo3(signature = (key, kind, edits, ttl, idempotency_key, level, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn edit<'py>(
                 this: &Bound<'py, Self>,
@@ -269,6 +271,7 @@ macro_rules! with_calls {
                 kind: &str,
                 edits: &Bound<'py, PyAny>,
                 ttl: Optional<'_, 'py>,
+                idempotency_key: Optional<'_, 'py>,
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
@@ -278,7 +281,8 @@ macro_rules! with_calls {
                 let kind = datatypes::kind(this.py(), kind)?;
                 let edits = datatypes::edits(kind, edits)?;
                 let ttl = argument::duration(ttl, "ttl")?;
-                let request = Request::Edit { key, kind, edits, ttl };
+                let idempotency_key = idempotency_key.map(|key| argument::data(key, "idempotency_key")).transpose()?;
+                let request = Request::Edit { key, kind, edits, ttl }.once(idempotency_key);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 

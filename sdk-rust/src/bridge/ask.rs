@@ -216,6 +216,10 @@ impl Bucket {
                     total.map_ok(|total| Answer::Values(vec![total.to_string().into()]))
                 })
             }
+            Request::Idempotent(key, call) => {
+                let bucket = self.clone().with_idempotency_key(Some(request::idempotency_key(&key)?));
+                bucket.call(*call, options, token, sink)
+            }
             Request::Expire(key, ttl) => {
                 let call = builder().of_several(Duration::ZERO);
                 let defaults = call.defaults;

@@ -92,6 +92,8 @@ pub enum Request {
     SetBestScore(String, i64, Option<Duration>),
     /// [`Ranking::remove`](crate::Ranking::remove) of a member: [`Answer::Stored`].
     RemoveMember(String),
+    /// An increment or edit with an idempotency key. See [`Request::once`].
+    Idempotent(Bytes, Box<Request>),
 }
 
 /// A call on a lock; see [`Lock`](crate::Lock).
@@ -107,6 +109,17 @@ pub enum LockCall {
     Release,
     /// Wait until the lock is no longer held: [`Answer::Exists`], true if it was lost and false if it was released.
     WaitLost,
+}
+
+impl Request {
+    /// Gives an increment or edit an [idempotency key](crate::types::Update::idempotency_key), if there is one.
+    #[must_use]
+    pub fn once(self, idempotency_key: Option<Bytes>) -> Self {
+        match idempotency_key {
+            Some(key) => Self::Idempotent(key, Box::new(self)),
+            None => self,
+        }
+    }
 }
 
 impl From<Ask> for Request {

@@ -60,7 +60,7 @@ mod tests {
             by,
             magnitude_max,
             bounds,
-            resets_ttl: false,
+            ..Increment::default()
         })
     }
 

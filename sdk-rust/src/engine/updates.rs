@@ -273,6 +273,7 @@ impl Combined {
             return true;
         };
         let terms = |entry: &Entry| match (&entry.submission.operation.action, &entry.turn, &entry.submission.trace) {
+            (action, _, _) if action.idempotency_key().is_some() => None,
             (Action::Update { ttl_ms, .. } | Action::Increment { ttl_ms, .. }, Turn::None, None) => {
                 Some((entry.submission.operation.consistency, *ttl_ms))
             }

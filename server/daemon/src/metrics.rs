@@ -83,7 +83,6 @@ const COUNTED: &[(&str, &str, &str)] = &[
     ("expired", "quorate_expired_operations", "Operations dropped because their deadline passed before they started"),
     ("late_attempts", "quorate_late_attempts", "Write attempts refused because their time limit had passed"),
     ("pin_overflows", "quorate_pin_overflows", "Writes to keys with more retried writes than they can track"),
-    ("idempotency_keys_evicted", "quorate_idempotency_keys_evicted", "Idempotency keys forgotten within 30 seconds"),
     ("forwards", "quorate_forwarded_operations", "Operations forwarded to an owner of the key"),
     ("repairs", "quorate_read_repairs", "Records sent to replicas by read repair"),
     ("repairs_dropped", "quorate_read_repairs_dropped", "Read repairs dropped because a queue was full"),

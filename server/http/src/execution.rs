@@ -175,8 +175,9 @@ impl Execution<'_> {
     async fn settle(&self, operation: &Operation, reply: Reply, call: LocalCall<'_>) -> Result<Executed, Problem> {
         let is_read = matches!(operation.action, Action::Get { .. });
         // The client gives a write a new id, so a write in doubt could be applied twice, and so could an update with
-        // an id of its caller.
-        let has_id = operation.action.op_id().is_some_and(|id| !id.is_none());
+        // an id of its caller, unless the client passes its idempotency key on.
+        let has_id =
+            operation.action.op_id().is_some_and(|id| !id.is_none()) && self.parameters.idempotency_key.is_none();
         if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable && (is_read || !failure.maybe_applied))
             && !has_id
             && !call.time_left().is_zero()
@@ -219,7 +220,8 @@ impl Execution<'_> {
     }
 
     fn with_parameters(&self, bucket: Bucket) -> Bucket {
-        let Parameters { consistency, traceparent, user, .. } = self.parameters;
+        let Parameters { consistency, traceparent, user, idempotency_key, .. } = self.parameters;
+        let bucket = bucket.with_idempotency_key(*idempotency_key);
         let bucket =
             traceparent.iter().fold(bucket.consistency(*consistency), |bucket, trace| bucket.traceparent(trace));
         user.iter().fold(bucket, |bucket, user| bucket.session(user))

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use dynamo::{
     access::Role,
     hlc,
+    ident::idempotency::IdempotencyKey,
     layout::Layout,
     operation::{Action, Receipt, Sibling},
     token::TokenError,
@@ -272,19 +273,26 @@ pub(super) async fn increment(
     user: Option<&UserSession>,
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let parameters = Parameters::of(uri, &["by", "minimum", "maximum", "ttl", "level", "timeout"])?
+    let mut parameters = Parameters::of(uri, &["by", "minimum", "maximum", "ttl", "level", "timeout"])?
         .at_majority()?
         .traced(headers)
         .for_user(user);
     refuse_conditions(headers)?;
-    if headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(Problem::invalid("Idempotency-Key: only counters, sets and maps support it; nothing was done"));
-    }
+    parameters.idempotency_key = idempotency_key(headers)?.and_then(IdempotencyKey::new);
     let token = connection.authenticate(headers)?;
     refuse_body(connection, headers, body).await?;
     let work = async |execution: &Execution<'_>| execution.increment(&path.address, parameters.by.unwrap_or(1)).await;
     let sum = in_time(connection, head, &token, &parameters, work).await?;
     Ok(json_response(json!({ "number": sum }).to_string()).map(Body::from))
+}
+
+/// The key with or without the quotes of a structured field.
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
+    let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes().trim_ascii()) else { return Ok(None) };
+    match key.strip_prefix(b"\"").and_then(|key| key.strip_suffix(b"\"")).unwrap_or(key) {
+        [] => Err(Problem::invalid("Idempotency-Key: must not be empty; nothing was done")),
+        key => Ok(Some(key)),
+    }
 }
 
 /// For requests whose arguments are in the query: those in a body would be ignored.

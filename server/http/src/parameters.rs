@@ -47,6 +47,8 @@ pub(super) struct Parameters {
     pub(super) minimum: Option<i64>,
     pub(super) maximum: Option<i64>,
     pub(super) never: bool,
+    /// From the header, on the routes that support it.
+    pub(super) idempotency_key: Option<dynamo::ident::idempotency::IdempotencyKey>,
     pub(super) confirm: Option<String>,
     pub(super) is_sibling: bool,
     pub(super) prefix: Bytes,

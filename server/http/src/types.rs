@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::{
     body::Body,
-    http::{HeaderMap, Method, Response, StatusCode, request::Parts},
+    http::{Method, Response, StatusCode, request::Parts},
 };
 use bytes::Bytes;
 use dynamo::{
@@ -14,8 +14,9 @@ use dynamo::{
         self, Kind, State,
         update::{CHANGES_MAX, Change, Update},
     },
-    ident::OpId,
+    ident::{OpId, idempotency::IdempotencyKey},
     operation::{Action, value_hash},
+    upgrade::Feature,
 };
 use import::readable;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -24,7 +25,7 @@ use serde_json::{json, value::RawValue};
 use super::{
     execution::{self, Execution, in_time},
     keys::{self, json_response, with_status},
-    parameters::{IDEMPOTENCY_KEY, KeyPath, Parameters},
+    parameters::{KeyPath, Parameters},
     problem::Problem,
     received::read_body,
     router::Connection,
@@ -89,9 +90,13 @@ pub(super) async fn update(
     let (Parts { uri, headers, .. }, is_delete) = (head, head.method == Method::DELETE);
     let known = ["level", "w", "n", "timeout", "ttl"];
     let known = if is_delete { &known[..known.len() - 1] } else { &known[..] };
-    let parameters = Parameters::of(uri, known)?.traced(headers).for_user(user);
+    let mut parameters = Parameters::of(uri, known)?.traced(headers).for_user(user);
     keys::refuse_conditions(headers)?;
-    let idempotency_key = idempotency_key(headers, user)?;
+    let header = keys::idempotency_key(headers)?;
+    // A session's writes go through a client, which refuses the key until the cluster supports it.
+    let is_supported = user.is_some() || header.is_some() && connection.caller.has_feature(Feature::IdempotencyKeys);
+    let idempotency_key = header.and_then(IdempotencyKey::new).filter(|_| is_supported);
+    parameters.idempotency_key = idempotency_key;
     let token = connection.authenticate(headers)?;
     // Before the body, which counts against everybody's budget.
     connection.caller.check(token.as_bytes(), Role::Write, &path.bucket)?;
@@ -111,10 +116,10 @@ pub(super) async fn update(
         return Err(too_large());
     }
     let value = Update { kind, changes }.encode();
-    let op_id = idempotency_key.map_or(OpId::NONE, |key| lane(&connection.caller.user(token.as_bytes()), key, &value));
+    let op_id = header.map_or(OpId::NONE, |key| lane(&connection.caller.user(token.as_bytes()), key, &value));
     // Another node may have had the same request before.
     let (is_retry, ttl_ms) = (!op_id.is_none(), execution::ttl_ms(parameters.ttl));
-    let action = Action::Update { changes: value, is_retry, op_id, seen_clock: 0, ttl_ms };
+    let action = Action::Update { changes: value, is_retry, idempotency_key, op_id, seen_clock: 0, ttl_ms };
     let work =
         async |execution: &Execution<'_>| execution.write(execution.operation(path.address.clone(), action)).await;
     let stored = in_time(connection, head, &token, &parameters, work).await?;
@@ -163,21 +168,7 @@ fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Problem> 
     serde_json::from_slice(body).map_err(|error| wrong(&error.to_string()))
 }
 
-/// The key with or without the quotes of a structured field.
-fn idempotency_key<'h>(headers: &'h HeaderMap, user: Option<&UserSession>) -> Result<Option<&'h [u8]>, Problem> {
-    let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes().trim_ascii()) else { return Ok(None) };
-    match key.strip_prefix(b"\"").and_then(|key| key.strip_suffix(b"\"")).unwrap_or(key) {
-        [] => Err(Problem::invalid("Idempotency-Key: must not be empty; nothing was done")),
-        // A session's writes go through a client, which chooses its own operation ids.
-        _ if user.is_some() => Err(Problem::invalid(
-            "an update cannot have both an Idempotency-Key and a Quorate-Session; nothing was done. Use level=quorum \
-             to read your writes",
-        )),
-        key => Ok(Some(key)),
-    }
-}
-
-/// The only operation of a lane that every node derives alike.
+/// The ID that every node derives for a request before cluster version 5. Later, a repeat of such a request still has it.
 fn lane(user: &str, idempotency_key: &[u8], update: &[u8]) -> OpId {
     let parts = [user.as_bytes(), idempotency_key, update].map(|part| value_hash(part).to_le_bytes());
     OpId { client: value_hash(parts.as_flattened()) as u64, sequence: crdt::retention::IDEMPOTENT_SEQUENCE }

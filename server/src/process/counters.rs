@@ -77,7 +77,6 @@ counters! {
     repairs: "merged records sent to replicas by read repair",
     repairs_dropped: "read repairs not sent because a queue was full; a later read tries again",
     late_attempts: "write attempts refused because their time limit had passed; a waiting client resends them",
-    idempotency_keys_evicted: "idempotency keys that were forgotten within 30 seconds; a repeated request would count again",
     pin_overflows: "writes to keys with more retried writes than they can track; an overwritten value can return as a sibling",
     puts_levelled: "puts without a context that first fetched versions of the key that this node lacked",
     read_fetches: "records fetched after the reply because only their digest was known",

@@ -43,7 +43,14 @@ impl Intake {
         let mut admitted = if self.is_for_clients { admitted.for_client() } else { admitted };
         let mut operations = decode(self.driver.node.config.value_bytes_max as usize)?;
         let buckets = match &self.caller {
-            Some(caller) => caller.admit(&mut operations)?,
+            Some(caller) => {
+                for Command { operation, .. } in operations.iter_mut().flatten() {
+                    if let Some(key) = operation.action.idempotency_key() {
+                        operation.action.set_idempotency_key(key.of_user(caller.user()));
+                    }
+                }
+                caller.admit(&mut operations)?
+            }
             None => Vec::new(),
         };
         admitted.grow(operations.iter().flatten().map(|command| operation_bytes(command)).sum());

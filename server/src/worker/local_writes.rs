@@ -248,7 +248,8 @@ mod tests {
     fn an_update_in_doubt_is_retried_only_under_the_id_of_its_caller() {
         let in_doubt = Failure { maybe_applied: true, retryable: true, ..Failure::new(ErrorCode::QuorumTimeout, "") };
         for (op_id, is_retry) in [(OpId::NONE, false), (OpId { client: 7, sequence: 1 }, true)] {
-            let action = Action::Update { changes: "".into(), is_retry, op_id, seen_clock: 0, ttl_ms: 0 };
+            let action =
+                Action::Update { changes: "".into(), is_retry, idempotency_key: None, op_id, seen_clock: 0, ttl_ms: 0 };
             let address = Address::named("b", None, "k".into());
             let operation = Operation { address, consistency: Consistency::default(), action };
             let mut tracked = WriteIds::new().begin(operation.clone(), false, 0);

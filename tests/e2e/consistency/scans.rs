@@ -142,7 +142,7 @@ fn a_scan_needs_as_many_owners_as_its_level_says_on_empty_buckets_too() {
         assert!(keys(&db, Level::Quorum).await.unwrap() == empty);
         assert!(keys(&db, Level::All).await.is_err());
         cluster.end_node(1);
-        assert!(keys(&db, Level::Available).await.unwrap() == empty);
+        assert!(keys(&db, Level::Available).await.is_err());
         assert!(keys(&db, Level::One).await.unwrap() == empty);
         assert!(keys(&db, Level::Quorum).await.is_err());
     });

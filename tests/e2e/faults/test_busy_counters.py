@@ -19,8 +19,8 @@ import quorate
 KINDS = ("counter", "map", "ranking")
 # In attempt timeouts. After a brief freeze, a node applies first attempts just as their clients retry elsewhere.
 FREEZES = {"brief": 0.7, "borderline": 0.9, "long": 3}
-# An `Idempotency-Key` is kept for this long, or for this many later keys.
-KEY_SECONDS, KEYS_MAX = 30, 512
+# An `Idempotency-Key` is kept for this long, however many later keys there are.
+KEY_SECONDS, LATER_KEYS = 30, 600
 
 
 class Tally:
@@ -208,7 +208,7 @@ def test_the_state_shrinks_beside_a_fallback_and_a_node_that_has_left() -> None:
         tally.check()
 
 
-def test_an_idempotency_key_outlasts_500_later_ones_and_early_evictions_are_counted(ring: Region) -> None:
+def test_an_idempotency_key_outlasts_hundreds_of_later_ones(ring: Region) -> None:
     def add(order: int, node: Node = ring.nodes[0]) -> None:
         request(node, "POST", "counters/orders?level=quorum", '{"add":1}', f"order-{order}")
 
@@ -218,18 +218,12 @@ def test_an_idempotency_key_outlasts_500_later_ones_and_early_evictions_are_coun
 
     def require_speed() -> None:
         if time.monotonic() - began >= KEY_SECONDS:
-            pytest.skip(f"this machine can't make {KEYS_MAX} requests in {KEY_SECONDS} seconds")
+            pytest.skip(f"this machine can't make {LATER_KEYS} requests in {KEY_SECONDS} seconds")
 
     counter, began = ring.db.bucket("shop", level="all").counter("orders"), time.monotonic()
     add(0)
-    add_all(range(1, 501))
+    add_all(range(1, 1 + LATER_KEYS))
     for node in ring.nodes:
         add(0, node)
     require_speed()
-    assert counter.get() == 501
-    assert ring.metric("idempotency_keys_evicted_total") == 0
-
-    add_all(range(501, KEYS_MAX + 50))
-    require_speed()
-    assert counter.get() == KEYS_MAX + 50
-    wait_for(lambda: ring.metric("idempotency_keys_evicted_total") > 0)
+    assert counter.get() == 1 + LATER_KEYS

@@ -93,10 +93,11 @@ fn updates_count_once_through_any_node_and_reads_outlive_their_renewals() {
     });
     assert_eq!(total(), 105);
     add(1, r#"{ "add": 100 }"#, &["Idempotency-Key: \"order-17\""]);
-    add(1, r#"{"add":1000}"#, &["Idempotency-Key: order-17"]);
+    let reused = send("POST", &url(1, "counters/tea"), r#"{"add":1000}"#, &["Idempotency-Key: order-17"]).expect(400);
+    assert!(reused.json().to_string().contains("already used"));
     add(2, r#"{"add":100}"#, &["Idempotency-Key: order-18"]);
-    assert_eq!(total(), 1_205);
-    send("POST", &url(0, "counters/tea"), r#"{"add":1}"#, &["Idempotency-Key: a", "Quorate-Session;"]).expect(400);
+    add(0, r#"{"add":100}"#, &["Idempotency-Key: order-18", "Quorate-Session;"]);
+    assert_eq!(total(), 205);
 
     let expiry = |query: &str| {
         let found = curl(&url(0, &format!("keys/session{query}")), &["--header", "Accept: application/json"]);

@@ -28,13 +28,24 @@ fn actions_keep_their_released_encoding() {
 
     let put = |basis| Action::Put { value: "v".into(), hash: None, basis, op_id, seen_clock, ttl_ms };
     let if_absent = |waiter| Action::PutIfAbsent { value: "v".into(), hash: None, waiter, op_id, seen_clock, ttl_ms };
-    let update = |is_retry| Action::Update { changes: "v".into(), is_retry, op_id, seen_clock, ttl_ms };
+    let update =
+        |is_retry| Action::Update { changes: "v".into(), is_retry, idempotency_key: None, op_id, seen_clock, ttl_ms };
     let waiter = Waiter { id: 5, waited_ms: 6, patience_ms: 7 };
-    let increment = Increment { by: -3, magnitude_max: 9, resets_ttl: true, bounds: None };
+    let increment = Increment { by: -3, magnitude_max: 9, resets_ttl: true, bounds: None, idempotency_key: None };
     let bounded = Increment { bounds: Some((0, 8)), ..increment };
     let bounded = Action::Increment { increment: bounded, op_id, seen_clock, ttl_ms };
     let increment = Action::Increment { increment, op_id, seen_clock, ttl_ms };
+    let (mut keyed_increment, mut keyed_update) = (increment.clone(), update(false));
+    for action in [&mut keyed_increment, &mut keyed_update] {
+        action.set_idempotency_key(dynamo::ident::idempotency::IdempotencyKey([7; 16]));
+    }
     for (action, value, basis) in [
+        (
+            keyed_increment,
+            "00000000",
+            "02 00000025 0008 07070707070707070707070707070707 0002 fffffffffffffffd 0000000000000009 01",
+        ),
+        (keyed_update, "00000001 76", "02 00000014 0008 07070707070707070707070707070707 0003"),
         (put(Basis::Local), "00000001 76", "00"),
         (put(Basis::Beside), "00000001 76", "01"),
         (if_absent(None), "00000001 76", "02 00000001 00"),

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     hlc,
-    ident::{OpId, STAMP_MIN},
+    ident::{OpId, STAMP_MIN, idempotency},
     operation::{ErrorCode, Failure, Increment, StaleStamp, Waiter, inherited_expiry, value_hash},
     version::{
         CausalContext, Content, Object, Version,
-        applied::{Applied, RetryStatus},
+        applied::{Applied, KeyStatus, RetryStatus},
         register::{Ballot, Register},
     },
 };
@@ -125,6 +125,12 @@ impl Round {
             self.applied.open_lanes(self.clock());
         }
         let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
+        let idempotent_id =
+            if let Mutation::Add(increment) = &change.mutation { increment.idempotent_id() } else { None };
+        let key_status = idempotent_id.map(|id| self.applied.recall_key(id, self.rules.wall_ms));
+        if let Some(KeyStatus::Applied { sum }) = key_status {
+            return Some(Decision::Applied { sum: Some(sum) });
+        }
         let is_certain = match self.applied.recall(change.op_id) {
             RetryStatus::Applied { sum: Some(_) } if bug::is_on(Bug::RetryGetsPresentSum) => {
                 let present = Increment::default().apply(self.live_bytes());
@@ -150,12 +156,21 @@ impl Round {
                 self.increments_left = 0;
                 Some(self.write(change, stamp, content.clone(), self.expiry_of(change), None))
             }
+            Mutation::Add(_) if key_status == Some(KeyStatus::Reused) => {
+                Some(Decision::Invalid(Failure::new(ErrorCode::InvalidRequest, idempotency::REUSED)))
+            }
+            Mutation::Add(_) if key_status == Some(KeyStatus::Full) => {
+                Some(Decision::Invalid(Failure::new(ErrorCode::Overloaded, idempotency::FULL)))
+            }
             Mutation::Add(increment) => match increment.apply(self.live_bytes()) {
                 Err(failure) if failure.code == ErrorCode::Conflict => Some(Decision::Conflict { is_certain }),
                 Err(failure) => Some(Decision::Invalid(failure)),
                 Ok(_) if self.increments_left == 0 => None,
                 Ok(sum) => {
                     self.increments_left -= 1;
+                    if let Some(id) = idempotent_id {
+                        self.applied.remember_key(id, sum, self.rules.wall_ms);
+                    }
                     let kept = self.live().filter(|_| !increment.resets_ttl).map(|version| version.expires);
                     let bytes = Bytes::from(sum.to_string());
                     let content = Content::Value { hash: value_hash(&bytes), bytes };
@@ -238,6 +253,7 @@ impl Round {
         let version = Version { dot: self.ballot.dot(), op_id, clock, expires, content };
         self.value = Object::register_of(Some(version), Register::default());
         self.applied.remember(change.op_id, sum, self.rules.lanes_max);
+        self.applied.forget_keys(self.rules.wall_ms);
         self.has_written = true;
         Decision::Applied { sum }
     }

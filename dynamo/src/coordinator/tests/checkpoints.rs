@@ -49,12 +49,15 @@ impl TestCoordinator {
         self.pass(1);
         let changes = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();
         let op_id = OpId { client: 1, sequence: 2 + self.requests };
-        self.ask(Level::Quorum, Action::Update { changes, is_retry: false, op_id, seen_clock: 0, ttl_ms: 0 });
+        self.ask(
+            Level::Quorum,
+            Action::Update { changes, is_retry: false, idempotency_key: None, op_id, seen_clock: 0, ttl_ms: 0 },
+        );
         while self.effects.iter().any(asks_for_digest) {
             self.answer_reads(|_, _| ReplicaReply::Absent);
         }
         let (call, write) = self.local_write();
-        let retained = Retained { checkpoint: Some(Checkpoint::default()), keys_evicted: 0 };
+        let retained = Retained { checkpoint: Some(Checkpoint::default()) };
         self.commit(call, Minted { retained: Some(Box::new(retained)), ..minted(&written(1, "state"), true) });
         let layout = self.coordinator.shared.layout();
         let owners: Vec<NodeIndex> = layout.owners(layout.partition(&address().store_key.id())).skip(1).collect();

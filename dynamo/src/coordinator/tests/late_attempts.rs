@@ -209,6 +209,7 @@ fn a_late_removal_erases_nothing_after_its_lane_is_forgotten() {
         let update = |client, change, is_retry| Action::Update {
             changes: Update { kind: Kind::Counter, changes: vec![change] }.encode(),
             is_retry,
+            idempotency_key: None,
             op_id: OpId { client, sequence: 1 },
             seen_clock: 0,
             ttl_ms: 0,
@@ -231,7 +232,14 @@ fn a_touch_extends_a_state_that_expires_during_its_read() {
     let id = |sequence| OpId { client: 1, sequence };
     let (mut owners, attempt) = (Owners::new(Level::Quorum), Attempts::default().next(WALL_MS, MARGIN_MS));
     let add = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();
-    let update = Action::Update { changes: add, is_retry: false, op_id: id(10), seen_clock: 0, ttl_ms: 10 };
+    let update = Action::Update {
+        changes: add,
+        is_retry: false,
+        idempotency_key: None,
+        op_id: id(10),
+        seen_clock: 0,
+        ttl_ms: 10,
+    };
     owners.run(&[0, 1, 2], (update, attempt));
     owners.step_ms = 20;
     owners.run(&[0, 1, 2], (Action::Touch { op_id: id(9_000), seen_clock: 0, ttl_ms: 9_000 }, attempt));

@@ -372,7 +372,6 @@ impl WriteStage {
         }
         self.kind = minted.kind(self.tag);
         if let Some(retained) = minted.retained {
-            shared.counters.idempotency_keys_evicted += retained.keys_evicted as u64;
             self.checkpoint = retained.checkpoint;
         }
         self.send_out(minted.record, state, shared);

@@ -4,7 +4,7 @@
 use super::{
     Attempt, Bounds, Bug, Change, Failure, Kind, OpId, Replica, Retention, add, assert_noticed, lane, replicas,
 };
-use crate::{crdt::retention::Retained, hlc::clock_of};
+use crate::{crdt::retention::Retained, hlc::clock_of, ident::idempotency::IdempotencyKey, operation::ErrorCode};
 
 /// The time of all first attempts.
 const START_MS: u64 = 1_800_000_000_000;
@@ -146,28 +146,51 @@ fn a_region_leaves_the_attempts_of_another_to_it() {
 }
 
 #[test]
-fn an_idempotency_key_outlasts_thirty_seconds_or_its_bound_of_later_keys() {
-    for (later, after_ms, evicted, repeats) in
-        [(12, 29_999, 0, 0), (13, 0, 1, 1), (12, 30_010, 0, 1), (3, 99_000, 0, 0)]
-    {
+fn an_idempotency_key_is_forgotten_only_after_thirty_seconds_and_its_bound_of_later_keys() {
+    for (later, after_ms, repeats) in [(12, 29_999, 0), (100, 29_999, 0), (12, 30_010, 1), (3, 99_000, 0)] {
         let [mut a] = replicas(Bounds { keys: 12, retries: 3, ..FEW });
-        let (mut counted, mut checkpoint) = (0, None);
+        let mut checkpoint = None;
         for key in 0..=later {
-            let retained = a.send(0, lane(100 + key), true, Retention { checkpoint, ..keyed() }).unwrap();
-            (counted, checkpoint) = (counted + retained.keys_evicted, retained.checkpoint);
+            checkpoint = a.send(0, lane(100 + key), true, Retention { checkpoint, ..keyed() }).unwrap().checkpoint;
         }
         a.serve(30, true);
         a.confirm(after_ms, 3, None);
         a.send(after_ms, lane(100), true, keyed()).unwrap();
-        assert_eq!((counted, a.total()), (evicted, 31 + later as i64 + repeats));
+        assert_eq!(a.total(), 31 + later as i64 + repeats);
     }
+}
+
+#[test]
+fn a_new_idempotency_key_is_refused_while_the_window_is_full_even_if_no_owner_confirms() {
+    let [mut a] = replicas(Bounds { keys: 4, recent_keys: 10, ..FEW });
+    (1..=10).for_each(|key| drop(a.send(0, lane(key), true, keyed()).unwrap()));
+    let refusal = a.send(29_999, lane(11), true, keyed()).unwrap_err();
+    assert!(refusal.code == ErrorCode::Overloaded && !refusal.maybe_applied);
+    a.send(29_999, lane(1), true, keyed()).unwrap();
+    a.send(29_999, of_client(1), false, current()).unwrap();
+    assert_eq!(a.total(), 11);
+
+    let too_late = a.send(30_010, lane(12), true, Retention { since: clock_of(START_MS), ..keyed() }).unwrap_err();
+    assert!(too_late.maybe_applied && !too_late.retryable);
+    a.send(30_010, lane(11), true, keyed()).unwrap();
+    assert_eq!(a.total(), 12);
+}
+
+#[test]
+fn a_request_from_before_cluster_version_5_is_recognized_afterward() {
+    let [mut a] = replicas(FEW);
+    a.send(0, lane(1), true, keyed()).unwrap();
+    let retention = Retention { key: IdempotencyKey::new(b"order"), ..keyed() };
+    let id = |sent| Attempt { retention: retention.clone(), ..a.attempt(sent, true) };
+    let ids = [lane(1), lane(2), of_client(3)].map(id).map(|it| it.with_idempotent_id(&add(1), &a.state).operation);
+    assert!(ids[0] == lane(1) && ids[1] == ids[2] && ids[1].is_idempotent());
 }
 
 #[test]
 fn idempotency_keys_from_the_start_of_an_outage_outlast_any_number_of_later_ones() {
     let [mut a, mut b] = replicas(Bounds { keys: 12, retries: 3, ..FEW });
     (1..=20).for_each(|key| drop(a.send(0, lane(key), true, keyed()).unwrap()));
-    (1..=200).for_each(|key| drop(b.send(0, lane(key), true, keyed()).unwrap()));
+    (1..=200).for_each(|key| drop(b.send(key * 3_000, lane(key), true, keyed()).unwrap()));
     assert_eq!(b.state.noted_operations().len(), 33);
     b.hear(&a);
     assert_eq!(b.total(), 200);

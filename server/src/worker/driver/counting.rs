@@ -128,7 +128,6 @@ impl Driver {
         counters.slow_disk_avoided.set(counted.slow_disk_avoided);
         counters.repairs.set(counted.repairs);
         counters.late_attempts.set(counted.late_attempts);
-        counters.idempotency_keys_evicted.set(counted.idempotency_keys_evicted);
         counters.pin_overflows.set(counted.pin_overflows);
         counters.puts_levelled.set(counted.caught_up);
         counters.read_fetches.set(counted.fetches);

@@ -24,6 +24,7 @@ impl Driver {
 
 pub(super) fn needed_feature(operation: &Operation) -> Option<Feature> {
     match operation.action {
+        _ if operation.action.idempotency_key().is_some() => Some(Feature::IdempotencyKeys),
         Action::Update { .. } | Action::Touch { .. } => Some(Feature::DataTypes),
         Action::Increment { increment, .. } if increment.bounds.is_some() => Some(Feature::Bounds),
         Action::Get { .. }

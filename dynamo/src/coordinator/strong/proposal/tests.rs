@@ -8,8 +8,12 @@ use super::{Change, Decision, Expected, Mutation, Round, Rules};
 use crate::{
     bug::{Bug, assert_noticed},
     hlc::{AHEAD_MS_MAX, clock_of},
-    ident::OpId,
-    operation::{Increment, StaleStamp},
+    ident::{
+        OpId,
+        idempotency::{IdempotencyKey, KEPT_MAX, KEPT_MIN, WINDOW_MS},
+    },
+    operation::{Address, ErrorCode, Increment, StaleStamp},
+    record,
     version::{Content, Object, applied::LANES_MAX, register::Floor},
 };
 
@@ -66,6 +70,38 @@ fn bounds_count_earlier_increments_of_the_round_and_do_not_refuse_the_retry_of_a
     assert_eq!(run(&mut value, RULES, &changes), expected);
     assert_eq!(run(&mut value, RULES, &changes), expected);
     assert!(!changes[2].is_conflict_final(), "a late attempt may find a lower number");
+}
+
+#[test]
+fn idempotency_keys_outlast_their_window_and_a_full_window_refuses_new_ones() {
+    let mut sent = 0;
+    let mut keyed = |key: usize, by| {
+        sent += 1;
+        let idempotency_key = IdempotencyKey::new(&key.to_le_bytes());
+        let mutation = Mutation::Add(Increment { by, idempotency_key, ..Increment::default() });
+        Change { mutation, ..add(sent, NOW + (sent << 10), 0, false) }
+    };
+    let code =
+        |decision: &Option<Decision>| if let Some(Decision::Invalid(it)) = decision { Some(it.code) } else { None };
+    let mut value = Object::new();
+    for first in (1..=KEPT_MAX).step_by(32) {
+        run(&mut value, RULES, &Vec::from_iter((first..first + 32).map(|key| keyed(key, 1))));
+    }
+    let address = Address::new(Bytes::from("strong"), Bytes::from("sold"));
+    assert_eq!(record::read(&address, &record::encode(&address, &value).into()).unwrap().0, value);
+
+    let before_end = Rules { wall_ms: WALL_MS + WINDOW_MS - 1, ..RULES };
+    let decisions = run(&mut value, before_end, &[keyed(1, 1), keyed(1, 2), keyed(0, 1)]);
+    assert_eq!(decisions[0], sum(1));
+    assert_eq!(
+        [code(&decisions[1]), code(&decisions[2])],
+        [ErrorCode::InvalidRequest, ErrorCode::Overloaded].map(Some)
+    );
+
+    let (much_later, oldest_kept) = (Rules { wall_ms: WALL_MS + 1_000 * WINDOW_MS, ..RULES }, KEPT_MAX - KEPT_MIN + 2);
+    let decisions = run(&mut value, much_later, &[keyed(0, 1), keyed(0, 1), keyed(oldest_kept, 1)]);
+    assert_eq!(decisions, [KEPT_MAX + 1, KEPT_MAX + 1, oldest_kept].map(|total| sum(total as i64)));
+    assert!(record::encode(&address, &value).len() < 11 << 10);
 }
 
 #[test]

@@ -224,15 +224,16 @@ impl Scenario<'_> {
     }
 
     async fn change(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "by", "minimum", "maximum", "ttl_ms", "expected", "value"])?;
+        self.check_call(step, &["key", "by", "minimum", "maximum", "ttl_ms", "idempotency_key", "expected", "value"])?;
         let key = bytes(&step["key"])?;
         if name == "increment" {
             let by = step["by"].as_i64().unwrap_or(1);
             let range = step["minimum"].as_i64().unwrap_or(i64::MIN)..=step["maximum"].as_i64().unwrap_or(i64::MAX);
-            let total = match milliseconds(step, "ttl_ms") {
-                ttl if range != (i64::MIN..=i64::MAX) => bucket.increment_within(key, by, range, ttl).await,
-                Some(ttl) => bucket.increment_with_ttl(key, by, ttl).await,
-                None => bucket.increment(key, by).await,
+            let total = match (milliseconds(step, "ttl_ms"), step["idempotency_key"].as_str()) {
+                (ttl, Some(once)) => bucket.increment_once(key, by, range, ttl, once).await,
+                (ttl, None) if range != (i64::MIN..=i64::MAX) => bucket.increment_within(key, by, range, ttl).await,
+                (Some(ttl), None) => bucket.increment_with_ttl(key, by, ttl).await,
+                (None, None) => bucket.increment(key, by).await,
             };
             return Ok(total.map(|total| json!({ "is": "number", "number": total })));
         }

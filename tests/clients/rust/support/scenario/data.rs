@@ -21,7 +21,19 @@ impl Scenario<'_> {
     pub(super) async fn data_type(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
         self.check_call(
             step,
-            &["key", "call", "by", "members", "field", "fields", "value", "count", "ttl_ms", "changes"],
+            &[
+                "key",
+                "call",
+                "by",
+                "members",
+                "field",
+                "fields",
+                "value",
+                "count",
+                "ttl_ms",
+                "changes",
+                "idempotency_key",
+            ],
         )?;
         let (bucket, key) = (self.with_defaults(bucket, step)?, bytes(&step["key"])?);
         let (counter, set, map) = (bucket.counter(key.clone()), bucket.set(key.clone()), bucket.map(key));
@@ -29,17 +41,17 @@ impl Scenario<'_> {
         let texts = |list: &str| step[list].as_array().into_iter().flatten().filter_map(Value::as_str);
         let stored = |stored: Result<Stored, Error>| stored.map(|stored| results::stored(&stored, &client.ring()));
         Ok(match (name, step["call"].as_str().unwrap_or_default()) {
-            ("counter", "add") => stored(counter.add(by).await),
+            ("counter", "add") => stored(once(counter.add(by), step).await),
             ("counter", "delete") => stored(counter.delete().await),
             ("counter", "get") => counter.get().await.map(|total| value(json!(total))),
-            ("set", "add") => stored(set.add(texts("members")).await),
+            ("set", "add") => stored(once(set.add(texts("members")), step).await),
             ("set", "remove") => stored(set.remove(texts("members")).await),
             ("set", "delete") => stored(set.delete().await),
             ("set", "get") => set.get().await.map(|members| value(json!(members))),
             ("map", "put") => stored(map.put(field, &step["value"]).await),
-            ("map", "increment") => stored(map.increment(field, by).await),
+            ("map", "increment") => stored(once(map.increment(field, by), step).await),
             ("map", "remove") => stored(map.remove(texts("fields")).await),
-            ("map", "edit") => stored(map.edit(edits(&step["changes"])).await),
+            ("map", "edit") => stored(once(map.edit(edits(&step["changes"])), step).await),
             ("map", "delete") => stored(map.delete().await),
             ("map", "get") => map.get().await.map(|fields| value(json!(Vec::from_iter(fields)))),
             ("map", "top") => map.top(step["count"].as_u64().unwrap_or(0) as usize).await.map(|top| value(json!(top))),
@@ -116,7 +128,10 @@ impl Scenario<'_> {
     }
 
     pub(super) async fn ranking(&self, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "call", "member", "by", "score", "count", "expires_at_ms", "limit", "after"])?;
+        self.check_call(
+            step,
+            &["key", "call", "member", "by", "score", "count", "expires_at_ms", "limit", "after", "idempotency_key"],
+        )?;
         let ranking = self.with_defaults(bucket, step)?.ranking(bytes(&step["key"])?);
         let end = step["expires_at_ms"].as_u64().map(|ms| std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms));
         let ranking = end.into_iter().fold(ranking, quorate::Ranking::expires_at);
@@ -124,7 +139,7 @@ impl Scenario<'_> {
         let member = step["member"].as_str().unwrap_or_default();
         let stored = |stored: Stored| results::stored(&stored, &client.ring());
         Ok(match step["call"].as_str().unwrap_or_default() {
-            "add" => ranking.add(member, step["by"].as_i64().unwrap_or(1)).await.map(stored),
+            "add" => once(ranking.add(member, step["by"].as_i64().unwrap_or(1)), step).await.map(stored),
             "set" => ranking.set(member, number("score")?).await.map(stored),
             "set_best" => ranking.set_best(member, number("score")?).await.map(|best| value(json!(best))),
             "around" => {
@@ -195,6 +210,10 @@ impl Scenario<'_> {
     pub(super) fn save_cursor(&self, step: &Value, cursor: Option<String>) {
         self.cursors.lock().unwrap().extend(step["save"].as_str().map(str::to_owned).zip(cursor));
     }
+}
+
+fn once(update: quorate::types::Update, step: &Value) -> quorate::types::Update {
+    step["idempotency_key"].as_str().into_iter().fold(update, quorate::types::Update::idempotency_key)
 }
 
 fn value(value: Value) -> Value {
