@@ -134,7 +134,7 @@ impl Bucket {
         self
     }
 
-    /// Sets the default TTL for writes. A put can override it with [`Put::ttl`].
+    /// Sets the default TTL for writes. A put can override it with [`Put::ttl`]. With zero, writes are refused.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.defaults.ttl = Some(ttl);
@@ -201,7 +201,7 @@ impl Bucket {
     pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Put {
         let mut action = request::put(value.into_bytes(), Basis::Local);
         self.defaults.ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl));
-        Put(self.request(key, action))
+        Put(self.checked_request(key, request::check_ttl(self.defaults.ttl).map(|()| action)))
     }
 
     /// Deletes a key. Without a context, this deletes the versions that a read at the same consistency level would see.
@@ -302,7 +302,9 @@ impl Bucket {
 
     pub(crate) fn put_operation(&self, entry: PutEntry) -> Result<Operation, Error> {
         let mut action = request::put(entry.value, Basis::Local);
-        entry.ttl.or(self.defaults.ttl).into_iter().for_each(|ttl| request::expire(&mut action, ttl));
+        let ttl = entry.ttl.or(self.defaults.ttl);
+        request::check_ttl(ttl)?;
+        ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl));
         if let Some(context) = entry.context {
             request::set_context(&mut action, context)?;
         }

@@ -26,7 +26,7 @@ impl Bucket {
     /// version, so contexts stay valid, and a concurrent delete or put always wins. It needs a majority of the
     /// key's owners at every consistency level.
     pub fn touch(&self, key: impl IntoBytes, ttl: Duration) -> Touch {
-        Touch(self.checked_request(key, Ok(touch(ttl))))
+        Touch(self.checked_request(key, request::check_ttl(Some(ttl)).map(|()| touch(ttl))))
     }
 }
 
@@ -45,6 +45,9 @@ impl Get {
     /// Starts a read with a sliding expiry. Later writes of the key wait for the renewal, which could otherwise extend
     /// the TTL of their values.
     pub(crate) fn start_renewing(mut self, ttl: Duration) -> Started<Lookup> {
+        if let Err(error) = request::check_ttl(Some(ttl)) {
+            return Box::pin(std::future::ready(Err(error)));
+        }
         let Some((handle, defaults, address)) = self.0.source() else { return Box::pin(self.lookup()) };
         let (shared, guard) = (Arc::clone(&handle.shared), self.0.submit_holding(false));
         let call = async move { Ok(renew(self.lookup().await?, handle, defaults, address, ttl).await) };

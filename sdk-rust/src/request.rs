@@ -178,6 +178,13 @@ impl Request {
         self
     }
 
+    fn expiring(self, ttl: Duration) -> Self {
+        match check_ttl(Some(ttl)) {
+            Ok(()) => self.change(|operation| expire(&mut operation.action, ttl)),
+            Err(error) => self.failing(error),
+        }
+    }
+
     fn replace_only(mut self, context: Context) -> Self {
         let Stage::New(operation) = &mut self.stage else { return self };
         if let Err(error) = set_context(&mut operation.action, context) {
@@ -336,12 +343,12 @@ impl Put {
         Self(self.0.replace_only(context.into()))
     }
 
-    /// Sets the value's TTL, rounded down to whole milliseconds (at least one).
+    /// Sets the value's TTL, rounded down to whole milliseconds (at least one). Zero is refused.
     ///
     /// A read that starts more than `ttl` after the write, by the clock of the responding node, does not return the
     /// value.
     pub fn ttl(self, ttl: Duration) -> Self {
-        Self(self.0.change(|operation| expire(&mut operation.action, ttl)))
+        Self(self.0.expiring(ttl))
     }
 
     /// Sets the time at which the value expires, by the clocks of the nodes. A time in the past writes a value that has
@@ -396,9 +403,9 @@ pub(crate) fn idempotency_key(key: &[u8]) -> Result<IdempotencyKey, Error> {
 }
 
 /// Zero often means "no expiry" elsewhere, but here it would discard the key's whole content.
-pub(crate) fn check_update_ttl(ttl: Duration) -> Result<(), Error> {
-    if ttl.is_zero() {
-        return Err(Error::invalid("ttl: must be above zero; nothing was sent. Omit it to keep the key's expiry"));
+pub(crate) fn check_ttl(ttl: Option<Duration>) -> Result<(), Error> {
+    if ttl == Some(Duration::ZERO) {
+        return Err(Error::invalid("ttl: must be above zero; nothing was sent. Omit it if you want no new expiry"));
     }
     Ok(())
 }
@@ -406,10 +413,7 @@ pub(crate) fn check_update_ttl(ttl: Duration) -> Result<(), Error> {
 impl Update {
     /// Sets the TTL of the whole key. Without one, the key keeps its expiry. Zero is refused.
     pub fn ttl(self, ttl: Duration) -> Self {
-        if let Err(error) = check_update_ttl(ttl) {
-            return Self(self.0.failing(error));
-        }
-        Self(self.0.change(|operation| expire(&mut operation.action, ttl)))
+        Self(self.0.expiring(ttl))
     }
 }
 

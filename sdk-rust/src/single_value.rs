@@ -110,6 +110,9 @@ impl Bucket {
     ) -> Started<i64> {
         let until = deadline::after(self.defaults().timeout);
         let ttl = ttl_if_new.or(self.defaults().ttl);
+        if let Err(error) = request::check_ttl(ttl) {
+            return Box::pin(std::future::ready(Err(error)));
+        }
         let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
         let idempotency_key = self.defaults().idempotency_key;
         let increment =

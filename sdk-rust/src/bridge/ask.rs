@@ -233,7 +233,10 @@ impl Bucket {
                 request::expire_at(&mut put.action, request::clock_at(time));
                 call.one(put)
             }
-            Request::Touch(key, ttl) => builder().exists(key, expiry::touch(ttl)),
+            Request::Touch(key, ttl) => {
+                request::check_ttl(Some(ttl))?;
+                builder().exists(key, expiry::touch(ttl))
+            }
             Request::GetAndRenew(key, ttl) => {
                 let call = builder().of_several(Duration::ZERO);
                 let Operation { address, action, .. } = call.operation(key, Action::Get { without_values: false });

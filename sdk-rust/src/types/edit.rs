@@ -74,7 +74,7 @@ pub(crate) fn action(
     edits: impl IntoIterator<Item = Edit>,
     ttl: Option<Duration>,
 ) -> Result<Action, Error> {
-    ttl.map_or(Ok(()), request::check_update_ttl)?;
+    request::check_ttl(ttl)?;
     let changes = edits.into_iter().take(CHANGES_MAX + 1).map(change).collect::<Result<Vec<_>, _>>()?;
     if changes.len() > CHANGES_MAX {
         return Err(Error::too_large(format!("one call can make at most {CHANGES_MAX} changes; nothing was sent")));

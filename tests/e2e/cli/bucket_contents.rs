@@ -147,7 +147,7 @@ fn a_drop_that_is_interrupted_or_lacks_a_majority_is_repeated() {
     let failed = cluster.run(&["bucket", "empty", "carts", "--yes", "--fail-fast"]).expect_any(&[6, 7]);
     assert!(failed.err.contains("may still have keys") || failed.err.contains("could be missed"), "{failed:?}");
     cluster.restart(1);
-    cluster.run(&["bucket", "limit", "carts"]).expect(0);
+    cluster.run(&["bucket", "limit", "carts", "--operations", "0"]).expect(0);
     wait_until("it is dropped", || cluster.run(&["bucket", "drop", "carts", "--yes"]).code == 0);
     assert_empty(&cluster, "carts");
 }
