@@ -197,6 +197,9 @@ impl Bucket {
                 tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket))
             }
             Request::Bucket(call) => {
+                if matches!(call, super::BucketCall::Ensure { .. } | super::BucketCall::EnsureWith(..)) {
+                    crate::buckets::Wanted::check_level(self.defaults().with(options).consistency)?;
+                }
                 let limit = options.timeout;
                 tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket, limit))
             }
