@@ -5,7 +5,7 @@ use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
     command::{Attempt, Command},
     group::{Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query, ranking::Standing},
-    ident::{NodeId, OpId, StoreKey},
+    ident::{NodeId, OpId, StoreKey, idempotency::IdempotencyKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{
         Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Receipt, Reply,
@@ -68,10 +68,11 @@ fn action() -> impl Strategy<Value = Action> {
             }),
         (prop_oneof![Just(Basis::Local), context()], op_id(), any::<u64>())
             .prop_map(|(basis, op_id, seen_clock)| Action::Delete { basis, op_id, seen_clock }),
-        (bytes(0..100), any::<bool>(), op_id(), any::<(u64, u64)>()).prop_map(
-            |(changes, is_retry, op_id, (seen_clock, ttl_ms))| Action::Update {
+        (bytes(0..100), any::<(bool, Option<[u8; 16]>)>(), op_id(), any::<(u64, u64)>()).prop_map(
+            |(changes, (is_retry, key), op_id, (seen_clock, ttl_ms))| Action::Update {
                 changes,
                 is_retry,
+                idempotency_key: key.map(IdempotencyKey),
                 op_id,
                 seen_clock,
                 ttl_ms
@@ -83,10 +84,16 @@ fn action() -> impl Strategy<Value = Action> {
                 let waiter = waiter.map(|(id, waited_ms, patience_ms)| Waiter { id, waited_ms, patience_ms });
                 Action::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms }
             }),
-        (any::<(i64, u64, bool, Option<(i64, i64)>)>(), op_id(), any::<(u64, u64)>()).prop_map(
-            |((by, magnitude_max, resets_ttl, bounds), op_id, (seen_clock, ttl_ms))| {
+        (any::<(i64, u64, bool, Option<(i64, i64)>, Option<[u8; 16]>)>(), op_id(), any::<(u64, u64)>()).prop_map(
+            |((by, magnitude_max, resets_ttl, bounds, key), op_id, (seen_clock, ttl_ms))| {
                 Action::Increment {
-                    increment: Increment { by, magnitude_max, resets_ttl, bounds },
+                    increment: Increment {
+                        by,
+                        magnitude_max,
+                        resets_ttl,
+                        bounds,
+                        idempotency_key: key.map(IdempotencyKey),
+                    },
                     op_id,
                     seen_clock,
                     ttl_ms,
@@ -253,7 +260,7 @@ proptest! {
             kv_capnp::operation::Put(put) => convert::decode_put(put.unwrap(), VALUE_BYTES_MAX),
             kv_capnp::operation::Delete(delete) => convert::decode_delete(delete.unwrap()),
             // They have no calls of their own.
-            kv_capnp::operation::BoundedIncrement(_) => return Ok(()),
+            kv_capnp::operation::BoundedIncrement(_) | kv_capnp::operation::Idempotent(_) => return Ok(()),
             kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => return Ok(()),
         };
         prop_assert_eq!(decoded, Ok(Command { operation, attempt }));

@@ -46,8 +46,9 @@ class _AsyncDatatype:
         ttl: Duration | None,
         level: Level | None,
         timeout: Duration | None,
+        idempotency_key: Data | None = None,
     ) -> Stored:
-        return await self._ended(self._calls.edit(self._key, self._KIND, edits, ttl, level, timeout))
+        return await self._ended(self._calls.edit(self._key, self._KIND, edits, ttl, idempotency_key, level, timeout))
 
     async def _view(self, level: Level | None, timeout: Duration | None) -> list[bytes]:
         return await self._ended(self._calls.view(self._key, self._KIND, level, timeout))
@@ -75,12 +76,17 @@ class AsyncCounter(_AsyncDatatype):
         by: int = 1,
         *,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
-        """Adds `by`, which may be negative. The client's retries do not count twice."""
+        """Adds `by`, which may be negative. The client's retries do not count twice.
+
+        Nor does a call that is repeated with the same `idempotency_key`, from any client. The counter remembers that
+        key for at least 30 seconds, and until 256 later ones. A different change with it raises `InvalidRequestError`.
+        """
         edits = [("increment", "", by)]
-        return await self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
     async def get(
         self,
@@ -107,12 +113,13 @@ class AsyncSet(_AsyncDatatype):
         self,
         *members: Data,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds members. To add those of a collection, write `add(*members)`."""
         edits = [("add", member, None) for member in members]
-        return await self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
     async def remove(
         self,
@@ -164,12 +171,13 @@ class AsyncMap(_AsyncDatatype):
         by: int = 1,
         *,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by` to a field that is absent or an integer."""
         edits = [("increment", field, by)]
-        return await self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
     async def remove(
         self,
@@ -189,6 +197,7 @@ class AsyncMap(_AsyncDatatype):
         increment: Mapping[str, int] | None = None,
         remove: str | bytes | Iterable[Data] | None = None,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
@@ -197,7 +206,7 @@ class AsyncMap(_AsyncDatatype):
         edits: list[tuple[str, Data, object]] = [("remove", field, None) for field in fields]
         edits += [("put", field, _json.dumps_exactly(value)) for field, value in dict(put or {}).items()]
         edits += [("increment", field, by) for field, by in dict(increment or {}).items()]
-        return await self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
     async def get(
         self,

@@ -43,8 +43,9 @@ class _Datatype:
         ttl: Duration | None,
         level: Level | None,
         timeout: Duration | None,
+        idempotency_key: Data | None = None,
     ) -> Stored:
-        return self._calls.edit(self._key, self._KIND, edits, ttl, level, timeout)
+        return self._calls.edit(self._key, self._KIND, edits, ttl, idempotency_key, level, timeout)
 
     def _view(self, level: Level | None, timeout: Duration | None) -> list[bytes]:
         return self._calls.view(self._key, self._KIND, level, timeout)
@@ -65,12 +66,17 @@ class Counter(_Datatype):
         by: int = 1,
         *,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
-        """Adds `by`, which may be negative. The client's retries do not count twice."""
+        """Adds `by`, which may be negative. The client's retries do not count twice.
+
+        Nor does a call that is repeated with the same `idempotency_key`, from any client. The counter remembers that
+        key for at least 30 seconds, and until 256 later ones. A different change with it raises `InvalidRequestError`.
+        """
         edits = [("increment", "", by)]
-        return self._edit(edits, ttl, level, timeout)
+        return self._edit(edits, ttl, level, timeout, idempotency_key)
 
     def get(
         self,
@@ -97,12 +103,13 @@ class Set(_Datatype):
         self,
         *members: Data,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds members. To add those of a collection, write `add(*members)`."""
         edits = [("add", member, None) for member in members]
-        return self._edit(edits, ttl, level, timeout)
+        return self._edit(edits, ttl, level, timeout, idempotency_key)
 
     def remove(
         self,
@@ -154,12 +161,13 @@ class Map(_Datatype):
         by: int = 1,
         *,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by` to a field that is absent or an integer."""
         edits = [("increment", field, by)]
-        return self._edit(edits, ttl, level, timeout)
+        return self._edit(edits, ttl, level, timeout, idempotency_key)
 
     def remove(
         self,
@@ -179,6 +187,7 @@ class Map(_Datatype):
         increment: Mapping[str, int] | None = None,
         remove: str | bytes | Iterable[Data] | None = None,
         ttl: Duration | None = None,
+        idempotency_key: Data | None = None,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
@@ -187,7 +196,7 @@ class Map(_Datatype):
         edits: list[tuple[str, Data, object]] = [("remove", field, None) for field in fields]
         edits += [("put", field, _json.dumps_exactly(value)) for field, value in dict(put or {}).items()]
         edits += [("increment", field, by) for field, by in dict(increment or {}).items()]
-        return self._edit(edits, ttl, level, timeout)
+        return self._edit(edits, ttl, level, timeout, idempotency_key)
 
     def get(
         self,

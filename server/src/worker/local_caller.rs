@@ -10,11 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use control::ClusterState;
 use dynamo::{
     access::{Right, Role},
     command::Command,
     hlc,
     operation::{Action, ErrorCode, Failure, Operation, Outcome, Reply},
+    upgrade::Feature,
 };
 use schema::convert::TraceContext;
 use tokio::{
@@ -194,6 +196,11 @@ impl LocalCaller {
     /// As [`LocalCaller::check`], but a missing right is not logged.
     pub fn may(&self, token: &[u8], role: Role, bucket: &str) -> bool {
         self.with_caller(token, |caller| Ok(caller.may(role, bucket))).unwrap_or(false)
+    }
+
+    /// Whether the cluster's version has a feature.
+    pub fn has_feature(&self, feature: Feature) -> bool {
+        self.driver.node.membership.check_enabled(feature).is_ok()
     }
 
     /// The name of the user with this token; empty for an anonymous caller.

@@ -187,6 +187,10 @@ pub struct Increment {
     #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     ttl: Option<Duration>,
 
+    /// Count once, even if the command is repeated with this key within at least 30 seconds.
+    #[arg(long, value_name = "TEXT", value_parser = super::types::idempotency_key)]
+    idempotency_key: Option<dynamo::ident::idempotency::IdempotencyKey>,
+
     #[command(flatten)]
     cluster: Cluster,
 }
@@ -195,7 +199,7 @@ impl Increment {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let address = self.key.address()?;
         client::with_connection(&self.cluster, async |connection| {
-            let bucket = connection.whole_bucket(Key::from(&address).bucket);
+            let bucket = connection.whole_bucket(Key::from(&address).bucket).with_idempotency_key(self.idempotency_key);
             let range = self.minimum.unwrap_or(i64::MIN)..=self.maximum.unwrap_or(i64::MAX);
             let total = bucket.increment_within(address.key.clone(), self.by, range, self.ttl).await?;
             self.cluster.output.print(&json!({ "number": total }), &total.to_string())

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
 
 use admin::kv::{stored_as_json, typed_as_json};
 use clap::{Args, Subcommand, ValueEnum};
-use dynamo::crdt::{self, State};
+use dynamo::{
+    crdt::{self, State},
+    ident::idempotency::IdempotencyKey,
+};
 use import::readable;
 use serde_json::{Value, json, value::RawValue};
 
@@ -197,6 +200,10 @@ pub struct Change {
     #[arg(long, value_name = "TIME", value_parser = arguments::ttl)]
     ttl: Option<Duration>,
 
+    /// Count once, even if the command is repeated with this key within at least 30 seconds.
+    #[arg(long, value_name = "TEXT", value_parser = idempotency_key)]
+    idempotency_key: Option<IdempotencyKey>,
+
     #[command(flatten)]
     subject: Subject,
 }
@@ -206,7 +213,7 @@ impl Counter {
         match self {
             Self::Add { change, by } => change.apply(Kind::Counter, [Ok(Edit::Increment(String::new(), by))]),
             Self::Get(subject) => subject.show(crdt::Kind::Counter),
-            Self::Delete(subject) => subject.edit(Kind::Counter, vec![Edit::Clear], None),
+            Self::Delete(subject) => subject.edit(Kind::Counter, vec![Edit::Clear], None, None),
         }
     }
 }
@@ -221,7 +228,7 @@ impl Set {
                 change.apply(Kind::Set, members.iter().map(|member| change.text("member", member).map(Edit::Remove)))
             }
             Self::Get(subject) => subject.show(crdt::Kind::Set),
-            Self::Delete(subject) => subject.edit(Kind::Set, vec![Edit::Clear], None),
+            Self::Delete(subject) => subject.edit(Kind::Set, vec![Edit::Clear], None, None),
         }
     }
 }
@@ -249,7 +256,7 @@ impl Map {
             }
             Self::Get(subject) => subject.show(crdt::Kind::Map),
             Self::Top { subject, limit } => subject.show_top(limit),
-            Self::Delete(subject) => subject.edit(Kind::Map, vec![Edit::Clear], None),
+            Self::Delete(subject) => subject.edit(Kind::Map, vec![Edit::Clear], None, None),
         }
     }
 }
@@ -272,7 +279,7 @@ impl Change {
         kind: Kind,
         edits: impl IntoIterator<Item = Result<Edit, CommandError>>,
     ) -> Result<Exit, CommandError> {
-        self.subject.edit(kind, edits.into_iter().collect::<Result<_, _>>()?, self.ttl)
+        self.subject.edit(kind, edits.into_iter().collect::<Result<_, _>>()?, self.ttl, self.idempotency_key)
     }
 
     fn text(&self, what: &str, argument: &str) -> Result<String, CommandError> {
@@ -282,11 +289,18 @@ impl Change {
 }
 
 impl Subject {
-    fn edit(&self, kind: Kind, edits: Vec<Edit>, ttl: Option<Duration>) -> Result<Exit, CommandError> {
+    fn edit(
+        &self,
+        kind: Kind,
+        edits: Vec<Edit>,
+        ttl: Option<Duration>,
+        idempotency_key: Option<IdempotencyKey>,
+    ) -> Result<Exit, CommandError> {
         let (address, consistency) = (self.key.address()?, self.replicas.consistency());
         let did = if edits == [Edit::Clear] { "deleted" } else { "stored" };
         self.session.run(&self.cluster, async |connection| {
-            let update = connection.bucket(Key::from(&address), consistency).edit(address.key.clone(), kind, edits);
+            let bucket = connection.bucket(Key::from(&address), consistency).with_idempotency_key(idempotency_key);
+            let update = bucket.edit(address.key.clone(), kind, edits);
             let written = ttl.into_iter().fold(update.n(consistency.n), Update::ttl).await?;
             let receipt = connection.describe(&written.receipt);
             self.cluster.output.print(&stored_as_json(did, &written, &receipt), &format!("{did}: {receipt}"))
@@ -332,6 +346,10 @@ impl Subject {
             Ok((value, typed_as_json(address.name(), &got, &connection.describe(got.receipt()))))
         })
     }
+}
+
+pub(super) fn idempotency_key(text: &str) -> Result<IdempotencyKey, &'static str> {
+    IdempotencyKey::new(text.as_bytes()).ok_or("must not be empty")
 }
 
 fn assignment<T: FromStr<Err: Display>>(text: &str) -> Result<(String, T), String> {

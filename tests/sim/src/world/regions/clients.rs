@@ -301,7 +301,14 @@ impl Client {
             Kind::Counter => Change::Increment(Bytes::new(), 1 << bit),
         };
         let (update, op_id) = (Update { kind, changes: vec![change] }, OpId { client: 1 + bit as u64, sequence: 1 });
-        let action = |is_retry| Action::Update { changes: update.encode(), is_retry, op_id, seen_clock: 0, ttl_ms: 0 };
+        let action = |is_retry| Action::Update {
+            changes: update.encode(),
+            is_retry,
+            idempotency_key: None,
+            op_id,
+            seen_clock: 0,
+            ttl_ms: 0,
+        };
         let consistency = self.any_level();
         let (ring, outcome) = if let Some(client) = &mut self.failover {
             let operation = Operation { address: self.globe.regions.address(key), consistency, action: action(false) };
