@@ -1,9 +1,9 @@
 /** What the function of an `update` can return instead of a value, and the result of an update. */
 
 import type { Read } from './bridge.js';
-import { ErrorCode, SiblingsError } from './errors.js';
+import { SiblingsError } from './errors.js';
 import { type NodeNames, Stored } from './found.js';
-import { Kind } from './generated/codes.js';
+import { ErrorCode, Kind } from './generated/codes.js';
 import { type Reply, readValues } from './reply.js';
 
 /** Makes an `update` delete the values that its function received. */

@@ -217,6 +217,7 @@ impl Update {
 
     /// Takes what the merge function has returned.
     pub(crate) fn merged(&self, merged: Merged) -> Result<Step, Error> {
+        request::check_ttl(self.defaults.ttl)?;
         let mut state = self.lock();
         let seen = state.seen.take();
         let mut seen =
