@@ -37,6 +37,7 @@ def test_nodes_and_commands_create_private_files(tmp_path: Path) -> None:
         ring.run(f"kv load {broken} --rejects", out / "rejects", code=None)
         ring.run("backup create", backups)
         ring.run("node compact n1")
+        ring.db.put("key", "after a compaction")
         node.stop()
         assert (node.data / "data/recent-writes").exists()
         assert (out / "rejects").stat().st_size > 0
