@@ -6,7 +6,7 @@
 //! pass it on, and all nodes converge, even if two of them changed the same user concurrently.
 //!
 //! A merge grants no access that neither side granted (`docs/design/security.md`). In particular, a table without users
-//! allows unrestricted access only if it is new, or if its last user was removed deliberately.
+//! allows unrestricted access only if it is new, or if its users were removed deliberately, with [`ALL_USERS`].
 
 mod account;
 mod codec;
@@ -56,6 +56,9 @@ const COMMITS_MAX: usize = 1_000;
 
 /// The user name of callers who present neither a token nor a certificate.
 pub const ANONYMOUS: &str = "anonymous";
+
+/// The name in a removal of all users, which turns authentication off. No other change may remove the last user.
+pub const ALL_USERS: &str = "*";
 
 /// The placeholder in [`Right::buckets`] for the backup role, since [`Role`] can't gain variants. Read access to it
 /// includes read access to all buckets. No pattern matches it, because backups also contain the users.
@@ -143,6 +146,8 @@ pub enum AccessError {
     UnknownToken(String),
     /// The change would remove the last operator, leaving nobody able to administer the cluster.
     LastOperator,
+    /// The change would remove the last user, and so turn authentication off.
+    LastUser,
     /// A limit of stored bytes would limit nothing.
     OwnsNothing(String),
     /// An owner has given or taken too many rights of this user.
@@ -174,7 +179,7 @@ pub struct AccessTable {
     restrictions: BTreeMap<String, BTreeMap<Credential, User>>,
     /// See [`Self::track_causality`].
     is_causal: bool,
-    /// The latest removal of a last user, with the [`Self::fingerprint`] after it.
+    /// The latest removal of all users, with the [`Self::fingerprint`] after it.
     opening: Option<(Timestamp, u128)>,
 }
 
@@ -305,6 +310,11 @@ impl UserChange {
         self.is_removal || takes && self.grant.is_empty() && self.add_token.is_none() && self.limits.is_none()
     }
 
+    /// Whether it removes [`ALL_USERS`].
+    pub fn removes_all(&self) -> bool {
+        self.is_removal && self.name == ALL_USERS
+    }
+
     /// The rights that it gives or takes.
     pub fn rights(&self) -> impl Iterator<Item = &Right> {
         self.grant.iter().chain(&self.revoke)
@@ -387,6 +397,9 @@ impl AccessTable {
         node: NodeId,
     ) -> Result<(), AccessError> {
         let name = change.name.clone();
+        if change.removes_all() && self.is_open() {
+            return Ok(());
+        }
         let is_new_with_token = change.add_token.is_some() && name != ANONYMOUS && self.user(&name).is_none();
         let mut table = self.clone();
         table.track_causality(version, wall_ms, node);
@@ -407,6 +420,10 @@ impl AccessTable {
 
     /// Changes a user, or creates it, in the name of the node that takes the change.
     pub fn change_user(&mut self, change: UserChange, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
+        if change.removes_all() {
+            self.remove_users(self.next_timestamp(wall_ms, node));
+            return Ok(());
+        }
         if !is_name(&change.name) {
             return Err(AccessError::Name(change.name));
         }
@@ -422,9 +439,11 @@ impl AccessTable {
         };
         let others: Vec<&User> = self.users().filter(|(other, _)| *other != name).map(|(_, user)| user).collect();
         let has_operator = others.iter().any(|user| user.is_operator());
-        let is_last = after.is_none() && others.is_empty();
+        if after.is_none() && others.is_empty() {
+            return Err(AccessError::LastUser);
+        }
         let needs_operator = self.users.is_empty() || before.as_ref().is_some_and(User::is_operator);
-        if needs_operator && !has_operator && !is_last && !after.as_ref().is_some_and(User::is_operator) {
+        if needs_operator && !has_operator && !after.as_ref().is_some_and(User::is_operator) {
             return Err(AccessError::LastOperator);
         }
         if self.accounts.len() >= ENTRIES_MAX && !self.accounts.contains_key(&name) {
@@ -449,11 +468,19 @@ impl AccessTable {
         for (grant, value) in named {
             account.set(grant, Entry { timestamp, value }, self.is_causal);
         }
-        if is_last && self.is_causal {
+        self.list_users();
+        Ok(())
+    }
+
+    fn remove_users(&mut self, timestamp: Timestamp) {
+        for (_, account) in self.accounts.iter_mut().filter(|(name, _)| self.users.contains_key(*name)) {
+            (account.since, account.limits) = (timestamp, Entry { timestamp, value: None });
+            account.grants.clear();
+        }
+        if self.is_causal {
             self.opening = Some((timestamp, self.fingerprint()));
         }
         self.list_users();
-        Ok(())
     }
 
     /// Sets whether a user must present a token. After this call, only nodes with
@@ -721,6 +748,10 @@ impl core::fmt::Display for AccessError {
             Self::NoQuota(name) => {
                 write!(formatter, "bucket {name} needs a quota to evict entries; set its maximum size (max_bytes) too")
             }
+            Self::LastUser => formatter.write_str(
+                "removing the last user would turn authentication off; add another operator first, or run `quorate \
+                 auth disable --yes`",
+            ),
             Self::LastOperator => formatter
                 .write_str("the cluster would have users but no operator to manage them; create an operator first"),
         }

@@ -70,6 +70,7 @@ fn change_at_random(table: &mut AccessTable, node: NodeId, step: u8, random: &mu
     let rights = if random.below(2) == 0 { operate() } else { read("carts") };
     let tokens = table.user(name).and_then(|user| user.tokens.first()).map(Token::name).into_iter().collect();
     let change = match random.below(9) {
+        0 if table.users().count() == 1 => removal(super::ALL_USERS),
         0 | 1 => removal(name),
         2 => UserChange { grant: rights, ..of(name) },
         3 => UserChange { revoke: rights, ..of(name) },
@@ -143,10 +144,10 @@ fn an_operator_that_was_rescued_before_finalization_survives_it() {
 }
 
 #[test]
-fn removing_the_last_user_opens_every_table_that_has_no_other_news() {
+fn removing_all_users_opens_every_table_that_has_no_other_news() {
     let base = changed(&two_operators(), 2, removal("ann"));
-    let opened = changed(&base, 1, removal("bob"));
-    for other in [AccessTable::default(), two_operators(), changed(&base, 3, removal("bob"))] {
+    let opened = changed(&base, 1, removal(super::ALL_USERS));
+    for other in [AccessTable::default(), two_operators(), changed(&base, 3, removal(super::ALL_USERS))] {
         assert!(joined(&other, &opened).is_open());
     }
     assert!(!joined(&opened, &changed(&base, 0, of("carl"))).is_open());

@@ -62,8 +62,9 @@ fn a_cluster_with_users_always_has_an_operator() {
     assert!(table.user("root").unwrap().is_operator(), "a refused change changes nothing");
     assert_eq!(change(&mut table, remove("bob")), Err(AccessError::Unknown("bob".to_string())));
     change(&mut table, remove("ann")).unwrap();
-    // The last user can be removed, which lifts all restrictions.
-    change(&mut table, remove("root")).unwrap();
+    assert_eq!(change(&mut table, remove("root")), Err(AccessError::LastUser));
+    change(&mut table, grant("ann", &[(Role::Read, "*")])).unwrap();
+    change(&mut table, remove(super::ALL_USERS)).unwrap();
     assert!(table.is_open());
 }
 

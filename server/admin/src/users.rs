@@ -1,24 +1,50 @@
 //! Manages a cluster's users, with their permissions, tokens and limits.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use dynamo::access::{ALL_USERS, AccessError};
 use serde_json::{Value, json};
 
 use crate::{
     AdminError, ErrorKind,
     client::{
         ClusterConnection, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest,
-        cluster_ms,
+        cluster_ms, sleep,
     },
 };
 
 /// The number of random bytes in a token, which equals the size of its hash.
 const TOKEN_BYTES: usize = 32;
 
+/// How long to wait for a new cluster's first user to reach all nodes: two rounds of their anti-entropy.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
+const SPREAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Changes or lists users at any node.
 pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Result<Users, AdminError> {
     Ok(connection.ask_for_feature(async |node| node.users(request.clone()).await).await?)
+}
+
+/// Adds an operator to a cluster without users, and waits briefly until its nodes accept the token.
+pub async fn add_first_operator(connection: &ClusterConnection, name: &str, token: Token) -> Result<(), AdminError> {
+    let grant = vec![Right { role: Role::Operator, buckets: "*".to_owned() }];
+    let change = UserChange { name: name.to_owned(), grant, add_token: Some(token), ..UserChange::default() };
+    ask(connection, UsersRequest::User(change)).await?;
+    let (started, mut waiting) = (Instant::now(), connection.present());
+    while !waiting.is_empty() && started.elapsed() < SPREAD_TIMEOUT {
+        sleep(SPREAD_POLL_INTERVAL).await;
+        let mut replies = connection.ask(&waiting, async |node| node.users(UsersRequest::List).await).await;
+        replies.retain(|reply| reply.answer.as_ref().is_ok_and(|table| table.users.is_empty()));
+        waiting = replies.iter().map(|reply| reply.index).collect();
+    }
+    Ok(())
+}
+
+/// Removes all users, which turns authentication off.
+pub async fn disable(connection: &ClusterConnection) -> Result<Users, AdminError> {
+    let change = UserChange { name: ALL_USERS.to_owned(), is_removal: true, ..UserChange::default() };
+    ask(connection, UsersRequest::User(change)).await
 }
 
 /// Returns whether a user must present a token, after setting that to `wanted` if given. For operators.
@@ -39,6 +65,8 @@ pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_
     let problem = match (known, change.remove_tokens.iter().find(|token| !has_token(token))) {
         (Some(_), _) if is_new => format!("user {name} already exists"),
         (None, _) if !is_new => format!("there is no user {name}"),
+        // Nodes refuse this too, except those of earlier releases.
+        (Some(_), _) if change.is_removal && users.len() == 1 => AccessError::LastUser.to_string(),
         (Some(_), Some(token)) => format!("user {name} has no token {token}"),
         _ => return Ok(()),
     };
@@ -53,8 +81,13 @@ pub fn new_token(user: &str, expires: Option<Duration>) -> Result<(String, Token
         .map_err(|error| AdminError::failed(format!("can't get random numbers from the operating system: {error}")))?;
     let token = format!("{user}.{}", URL_SAFE_NO_PAD.encode(secret));
     let expires_ms = expires.map_or(0, |expires| cluster_ms() + expires.as_millis() as u64);
-    let hash = *blake3::hash(token.as_bytes()).as_bytes();
-    Ok((token, Token { hash, expires_ms }))
+    let stored = Token { expires_ms, ..stored_token(&token) };
+    Ok((token, stored))
+}
+
+/// The entry that the cluster stores for a token that never expires.
+pub fn stored_token(token: &str) -> Token {
+    Token { hash: *blake3::hash(token.as_bytes()).as_bytes(), expires_ms: 0 }
 }
 
 /// All users and the limits of buckets, as JSON.

@@ -30,6 +30,7 @@ pub enum Auth {
     Method(Method),
     Limit(Limit),
     Remove(Remove),
+    Disable(Disable),
     Recover(recover::Recover),
 }
 
@@ -65,18 +66,17 @@ struct Rights {
 
 /// Add a user and print its token.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Until the first user is added, any client that can connect has full access. The first user must \
+#[command(after_help = "A node without users serves only loopback clients and commands that have the cluster secret \
+        (--secret-file), unless it runs with --insecure. The first user must \
         be an operator, and from then on clients must authenticate. A client presents its token (--token-file, \
         QUORATE_TOKEN) or, if the user was added with --no-token, a certificate in the user's name (see `quorate \
         certs create-client` and `quorate auth method`). Clients with neither get the permissions of the user \
         `anonymous`.
 
 Examples:
-  quorate auth add root --operator
+  quorate auth add root --operator --secret-file /etc/quorate/secret
   quorate auth add ann --read carts --write carts,logs-*
-  quorate auth add anonymous --read public --no-token"
-)]
+  quorate auth add anonymous --read public --no-token")]
 pub struct Add {
     /// User name.
     #[arg(value_parser = arguments::user)]
@@ -204,12 +204,30 @@ pub struct LimitArguments {
     stored: u64,
 }
 
-/// Delete a user. Its connections are refused from then on.
+/// Delete a user, unless it is the last one. Its connections are refused from then on.
 #[derive(Debug, Args)]
 pub struct Remove {
     /// User name.
     #[arg(value_parser = arguments::user)]
     name: String,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// Delete all users, which turns authentication off.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Afterwards, loopback clients and commands that have the cluster secret get full access. So does \
+        anyone who can reach a node that runs with --insecure. All other clients are refused.
+
+Examples:
+  quorate auth disable --yes"
+)]
+pub struct Disable {
+    /// Confirm that all users, with their permissions and tokens, should be deleted.
+    #[arg(long)]
+    yes: bool,
 
     #[command(flatten)]
     cluster: Cluster,
@@ -236,8 +254,9 @@ impl Auth {
         let of = |name: String| UserChange { name, ..UserChange::default() };
         let is_new = matches!(self, Self::Add(_));
         let (cluster, change, token) = match self {
-            Self::List(List { cluster }) => return list(&cluster),
+            Self::List(List { cluster }) => return list(&cluster, &ask(&cluster, UsersRequest::List)?),
             Self::Recover(arguments) => return arguments.run(),
+            Self::Disable(arguments) => return disable(arguments),
             Self::Method(arguments) => return method(arguments),
             Self::Add(Add { name, rights, no_token, cluster }) => {
                 let (token, hash) = new_token(&name, None)?;
@@ -291,18 +310,27 @@ fn method(Method { name, method, cluster }: Method) -> Result<Exit, CommandError
     cluster.output.print(&json!({"user": name, "method": method}), method)
 }
 
-fn list(cluster: &Cluster) -> Result<Exit, CommandError> {
-    let users = ask(cluster, UsersRequest::List)?;
+fn disable(Disable { yes, cluster }: Disable) -> Result<Exit, CommandError> {
+    if !yes {
+        let message = "this deletes all users and turns authentication off; nothing was changed";
+        return Err(CommandError::new(Exit::Refused, message).next("quorate auth disable --yes"));
+    }
+    list(&cluster, &client::with_connection(&cluster, async |connection| Ok(users::disable(connection).await?))?)
+}
+
+fn list(cluster: &Cluster, users: &Users) -> Result<Exit, CommandError> {
     match cluster.output {
-        Output::Json => output::print_json(&users::as_json(&users))?,
-        Output::Table => print(&users)?,
+        Output::Json => output::print_json(&users::as_json(users))?,
+        Output::Table => print(users)?,
     }
     Ok(Exit::Done)
 }
 
 fn print(users: &Users) -> Result<(), CommandError> {
     if users.users.is_empty() {
-        output::print_line("there are no users: any client that can connect has full access")?;
+        output::print_line(
+            "there are no users: loopback clients, and all clients of an insecure node, have full access",
+        )?;
         output::print_line("next: quorate auth add NAME --operator")?;
         return Ok(());
     }

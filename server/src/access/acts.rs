@@ -7,6 +7,7 @@ use schema::convert::UsersRequest;
 pub fn describe(request: &UsersRequest) -> Option<String> {
     match request {
         UsersRequest::List => None,
+        UsersRequest::User(change) if change.removes_all() => Some("delete all users".to_owned()),
         UsersRequest::User(change) if change.is_removal => Some(format!("delete user {}", change.name)),
         UsersRequest::User(change) => Some(format!("change user {}: {}", change.name, parts(change).join(", "))),
         UsersRequest::Bucket { bucket, limits } => Some(format!("change bucket {bucket}: {}", limit(limits))),

@@ -15,7 +15,7 @@ def test_a_ring_whose_users_were_removed_does_not_remove_those_of_the_cluster(wo
     eu, us = world.start("eu"), world.start("us")
     for region in (eu, us):
         region.credentials["token"] = region.run("auth add root --operator").strip()
-    us.run("auth remove root")
+    us.run("auth disable --yes")
     assert "users" in eu.add(us, code=EXIT_REFUSED)
     with pytest.raises(quorate.UnauthenticatedError):
         eu.connect(token=None).get("key")

@@ -41,7 +41,7 @@ def test_operators_who_remove_each_other_leave_a_closed_cluster_that_can_be_reco
     us.revive()
     wait_for(lambda: not refusal(eu, root))
     assert refusal(eu, ann)
-    eu.run("auth remove root")
+    eu.run("auth disable --yes")
     wait_for(lambda: not refusal(us, None))
 
 

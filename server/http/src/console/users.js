@@ -28,7 +28,7 @@ function draw(app, all) {
   if (all.length === 0) {
     return banner(
       ['warning', 'No users'],
-      'Any client that can connect has full access',
+      'Loopback clients, and all clients of an insecure node, have full access',
       action('.primary', () => addFirst(app), 'Add an operator…'),
     );
   }
@@ -67,7 +67,7 @@ const actions = (app, user) =>
     isOperator(app) && [
       rowAction('New token', user.name, () => addToken(app, user.name)),
       rowAction('Limits', user.name, () => limit(app, user)),
-      rowAction('Delete', user.name, () => remove(app, user.name)),
+      app.feeds.users.data?.users.length !== 1 && rowAction('Delete', user.name, () => remove(app, user.name)),
     ],
   );
 
@@ -231,10 +231,7 @@ async function change(app, name, changes) {
 
 /** @type {(app: App, name: string) => void} */
 function remove(app, name) {
-  const content =
-    app.feeds.users.data?.users.length === 1
-      ? note('danger', 'This is the last user. Without users, any client that can connect has full access.')
-      : [el('p', {}, 'The user’s clients will be refused. No data is deleted.'), lockoutWarning(app, name)];
+  const content = [el('p', {}, 'The user’s clients will be refused. No data is deleted.'), lockoutWarning(app, name)];
   dialog({ title: `Delete ${name}?`, content, confirm: 'Delete', kind: 'danger', typed: name }, async () => {
     await send('DELETE', `/v1/users/${segment(name)}`, undefined);
     notify('ok', `Deleted ${name}.`);
