@@ -37,7 +37,7 @@ pub struct Redis {
     #[arg(long = "database", value_name = "NUMBER=BUCKET[,independent-keys]", required = true, value_parser = database)]
     databases: Vec<(u16, Database)>,
 
-    /// The address to listen on.
+    /// The address to listen on. Any but a loopback address requires --listen-certificate or --insecure.
     #[arg(long, value_name = "IP:PORT", default_value_t = loopback(PORT_DEFAULT))]
     listen: SocketAddr,
 
@@ -48,6 +48,11 @@ pub struct Redis {
     /// Private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "listen_certificate")]
     listen_key: Option<PathBuf>,
+
+    /// Trust the network: allow unencrypted callers on a non-loopback address, and serve them even if the cluster has
+    /// no users.
+    #[arg(long)]
+    insecure: bool,
 
     /// Serve /metrics, /health/live and /health/ready on this address, without authentication.
     #[arg(long, value_name = "IP:PORT")]
@@ -71,6 +76,12 @@ impl Redis {
         if databases.len() < self.databases.len() {
             return Err(CommandError::usage("--database: each number can have only one bucket"));
         }
+        if !self.listen.ip().is_loopback() && self.listen_certificate.is_none() && !self.insecure {
+            let message = format!("--listen: {} is reachable from other hosts, but TLS is off", self.listen);
+            return Err(CommandError::usage(message).next(
+                "pass --listen-certificate and --listen-key, listen on 127.0.0.1, or pass --insecure if the network is trusted",
+            ));
+        }
         // Callers need no certificates, so any file will do for their CA.
         let tls = self.listen_certificate.map(|certificate| TlsFiles {
             ca: certificate.clone(),
@@ -83,6 +94,7 @@ impl Redis {
             tls,
             connections_max: self.max_connections as usize,
             has_scripts: !self.no_scripts,
+            is_insecure: self.insecure,
             ..config(&self.cluster, self.listen, databases)
         };
         let _logging = start_log();
@@ -116,6 +128,7 @@ pub(crate) fn config(cluster: &Cluster, listen: SocketAddr, databases: BTreeMap<
         tls: None,
         connections_max: CONNECTIONS_DEFAULT as usize,
         has_scripts: true,
+        is_insecure: false,
         timeout: cluster.timeout,
     }
 }

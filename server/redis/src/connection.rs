@@ -60,10 +60,15 @@ struct Connection {
     memory: Share,
 }
 
-pub(crate) async fn serve(socket: Socket, shared: Rc<Shared>, mut draining: watch::Receiver<bool>) -> io::Result<()> {
+pub(crate) async fn serve(
+    socket: Socket,
+    shared: Rc<Shared>,
+    is_trusted: bool,
+    mut draining: watch::Receiver<bool>,
+) -> io::Result<()> {
     let (reader, writer) = split(socket);
     let mut connection = Connection {
-        session: Session::new(Rc::clone(&shared)),
+        session: Session::new(Rc::clone(&shared), is_trusted),
         memory: Share::of(&shared.metrics.buffered_bytes),
         shared,
         reader,

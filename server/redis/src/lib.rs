@@ -47,6 +47,8 @@ pub struct Config {
     pub own_client: quorate::Builder,
     /// The TLS files. If they include a certificate, callers must use TLS.
     pub tls: Option<wire::TlsFiles>,
+    /// Whether callers on other hosts are served even if the cluster has no users.
+    pub is_insecure: bool,
     pub connections_max: usize,
     pub has_scripts: bool,
     /// How long a command may take, including retries.

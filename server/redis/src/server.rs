@@ -166,9 +166,10 @@ async fn accept(listener: TcpListener, shared: &Rc<Shared>, draining: &watch::Se
 
 async fn serve_one(stream: TcpStream, shared: &Rc<Shared>, draining: watch::Receiver<bool>) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    let is_trusted = shared.config.is_insecure || stream.peer_addr()?.ip().to_canonical().is_loopback();
     let socket = match &shared.tls {
         Some(tls) => timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream))).await??.0,
         None => Socket::Plain(stream),
     };
-    connection::serve(socket, Rc::clone(shared), draining).await
+    connection::serve(socket, Rc::clone(shared), is_trusted, draining).await
 }

@@ -52,6 +52,8 @@ pub(crate) struct Session {
     pub(crate) protocol: Protocol,
     pub(crate) has_quit: bool,
     user: Option<Rc<User>>,
+    /// Whether the caller is served even if the cluster has no users.
+    is_trusted: bool,
     database: u16,
     watch: WatchState,
     multi: Option<Multi>,
@@ -86,9 +88,10 @@ pub(crate) enum Action {
 }
 
 impl Session {
-    pub(crate) fn new(shared: Rc<Shared>) -> Self {
+    pub(crate) fn new(shared: Rc<Shared>, is_trusted: bool) -> Self {
         shared.last_id.update(|id| id + 1);
-        let (id, protocol, user) = (shared.last_id.get(), Protocol::default(), shared.users.anonymous());
+        let (id, protocol) = (shared.last_id.get(), Protocol::default());
+        let user = shared.users.anonymous().filter(|user| is_trusted || !user.is_cluster_open());
         Self {
             shared,
             id,
@@ -96,6 +99,7 @@ impl Session {
             protocol,
             has_quit: false,
             user,
+            is_trusted,
             database: 0,
             watch: WatchState::Nothing,
             multi: None,
@@ -120,6 +124,7 @@ impl Session {
 
     pub(crate) fn classify(&self, request: Vec<Bytes>) -> Action {
         if self.multi.is_none()
+            && !self.needs_login(&request[0])
             && let Ok(queues) = self.queues()
             && let Ok(plan) = self.plan(&request)
             && let Some(key) = plan.only_key().cloned()
@@ -141,8 +146,8 @@ impl Session {
     async fn dispatch(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
         let (own, arguments) = (OWN_COMMANDS.iter().find(|(name, _)| is(&request[0], name)), &request[1..]);
         let name = own.map_or(Ok(""), |(name, arity)| check_arity(request, *arity).map(|()| *name))?;
-        if self.user.is_none() && !matches!(name, "AUTH" | "HELLO" | "QUIT") {
-            self.log_in(b"").await?;
+        if !matches!(name, "AUTH" | "HELLO" | "QUIT") {
+            self.renew_login(&request[0]).await?;
         }
         match (name, self.multi.is_some()) {
             ("QUIT", _) => {
@@ -270,8 +275,33 @@ impl Session {
         Ok(OK)
     }
 
+    /// Nodes check the token of every read and write. But they don't see scripts, nor the addresses of callers.
+    fn needs_login(&self, command: &[u8]) -> bool {
+        let Some(user) = &self.user else { return true };
+        let is_script = || ["EVAL", "EVALSHA", "SCRIPT"].iter().any(|name| is(command, name));
+        match self.is_trusted {
+            true => is_script() && !user.is_confirmed(),
+            false => user.is_cluster_open() || !user.is_confirmed(),
+        }
+    }
+
+    async fn renew_login(&mut self, command: &[u8]) -> Result<(), Reply> {
+        if self.needs_login(command) {
+            let token = self.user.as_ref().map(|user| user.token.clone()).unwrap_or_default();
+            self.log_in(token.as_bytes()).await?;
+        }
+        Ok(())
+    }
+
     async fn log_in(&mut self, token: &[u8]) -> Result<(), Reply> {
-        self.user = Some(self.shared.users.log_in(&self.shared.config, String::from_utf8_lossy(token).trim()).await?);
+        let user = self.shared.users.log_in(&self.shared.config, String::from_utf8_lossy(token).trim()).await?;
+        if user.is_cluster_open() && !self.is_trusted {
+            return Err(error(
+                "NOAUTH the cluster has no users, so this proxy serves only loopback callers; add users (quorate auth \
+                 add), or start the proxy with --insecure",
+            ));
+        }
+        self.user = Some(user);
         Ok(())
     }
 

@@ -36,6 +36,7 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
     counters.extend(reports::progress::counters(node.maintenance.progress()));
     counters.extend(reap_counters(node));
     counters.extend(version_counters(node.membership.own_versions()));
+    counters.push(counter("authentication_off", node.access.is_open().into(), "1 if the cluster has no users"));
     let warnings = Vec::from_iter(warnings::of(node, &known, &store, &hints, &peers).into_iter().map(Warning::from));
     let status = Status {
         header,
@@ -55,7 +56,10 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
         peers: peers.listed.iter().map(PeerView::status).collect(),
         counters,
     }
-    .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)));
+    .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)))
+    .with_unconfirmed(control::ring::unconfirmed::buckets(
+        &control::ClusterState::state(&*node.membership).settings.get(),
+    ));
     encode_status(wire.reborrow(), &status);
     encode_warnings(wire, &warnings);
 }
