@@ -10,9 +10,12 @@ mod pending;
 mod rates;
 mod storage;
 
-use std::sync::{
-    Arc, PoisonError, RwLock,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 use control::{
@@ -34,9 +37,8 @@ pub use self::{
     acts::describe,
     caller::{Caller, Origin, audit},
     clients::Identity,
-    delegation::{delegated_token, forwarded_for},
+    delegation::{delegated_token, forwarded_for, secret_token},
     full_buckets::Stored,
-    pending::ends_pending,
 };
 use store::{OpenError, Store};
 
@@ -50,6 +52,9 @@ use crate::{
 const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop one node and run `quorate auth recover \
     NAME --data DIRECTORY`";
 
+const NO_USERS: &str = "the cluster has no users, so this node serves only loopback clients and holders of the cluster \
+    secret; nothing was done. Add an operator, and use its token: quorate auth add NAME --operator --secret-file FILE";
+
 pub struct Access {
     store: Arc<Store>,
     membership: Arc<Membership>,
@@ -60,6 +65,8 @@ pub struct Access {
     /// Copies of the fields of `current`, readable without its lock.
     version: AtomicU64,
     is_open: AtomicBool,
+    /// Whether this node serves everybody while there are no users.
+    is_insecure: bool,
     pending: Pending,
     table: Table<AccessTable>,
     /// Notified when a change should be pushed to the other nodes immediately.
@@ -73,7 +80,7 @@ pub struct Access {
 pub struct Snapshot {
     pub table: Arc<AccessTable>,
     version: u64,
-    /// Whether there are no users, so that nobody is restricted.
+    /// Whether there are no users, so that the callers whom the node serves have all rights.
     is_open: bool,
     /// Whether any user or bucket has a rate limit.
     has_rates: bool,
@@ -100,6 +107,7 @@ impl Access {
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
             is_open: AtomicBool::new(snapshot.is_open),
+            is_insecure: config.insecure,
             pending: Pending::open(&store, &membership, config, snapshot.is_open)?,
             current: RwLock::new(snapshot),
             store,
@@ -121,9 +129,15 @@ impl Access {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Whether the cluster is known to have no users, so that nobody is restricted.
+    /// Whether the cluster is known to have no users.
     pub fn is_open(&self) -> bool {
         !self.is_pending() && self.is_open.load(Ordering::Acquire)
+    }
+
+    /// Refuses an address that this node does not serve while there are no users. TLS does not help: it authenticates
+    /// only the node.
+    pub fn check_trusted(&self, address: IpAddr) -> Result<(), Failure> {
+        if self.is_insecure || address.to_canonical().is_loopback() { Ok(()) } else { Err(no_users()) }
     }
 
     /// Whether there are users or limits.
@@ -320,6 +334,10 @@ pub fn hide_from(caller: &Caller, table: &mut Users) {
         user.rights.retain(|right| caller.may(Role::Owner, &right.buckets));
         (user.tokens, user.limits) = (Vec::new(), Limits::default());
     }
+}
+
+fn no_users() -> Failure {
+    Failure::new(ErrorCode::Unauthenticated, NO_USERS)
 }
 
 /// The name of a caller for people.

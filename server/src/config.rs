@@ -10,7 +10,7 @@ use wire::{Tls, TlsError, TlsFiles};
 
 pub use self::memory::{MemoryError, MemoryLimit};
 
-/// The default cluster secret. It is public, so `status` warns about it.
+/// The default cluster secret. It is public, so only nodes that are on loopback or insecure accept it.
 pub const SECRET_DEFAULT: &str = "quorate-development-secret";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct Config {
     /// Maximum value size in bytes, up to 16 MiB. Keep larger data in a blob store, and a reference to it here. Must be
     /// the same on all nodes.
     pub value_bytes_max: u32,
-    /// Allows plain TCP without authentication on an address that other hosts can reach.
+    /// Allows plain TCP on an address that other hosts can reach, and serves them while the cluster has no users.
     pub insecure: bool,
     /// Encryption of all connections, with clients and between nodes.
     pub tls: TlsSettings,
@@ -133,6 +133,8 @@ impl TlsSettings {
 pub struct Http {
     /// Address and port to listen on; `None` for no HTTP. It has the same certificate and users as `listen`.
     pub listen: Option<SocketAddr>,
+    /// Public host names, in lower case, under which requests that need no credentials are accepted.
+    pub hosts: Vec<String>,
     /// How long a stopping node keeps serving after its readiness check starts to fail, in milliseconds, so that load
     /// balancers switch to other nodes first. Only a node whose readiness was probed recently waits.
     pub leave_ms: u32,
@@ -303,7 +305,7 @@ impl Default for Config {
             value_bytes_max: 1 << 20,
             insecure: false,
             tls: TlsSettings::default(),
-            http: Http { listen: None, leave_ms: 5_000 },
+            http: Http { listen: None, hosts: Vec::new(), leave_ms: 5_000 },
             traces: TraceSettings { endpoint: String::new(), one_in: 1_000 },
             cluster: Cluster {
                 name: "quorate".into(),
@@ -335,6 +337,16 @@ impl Default for Config {
 impl Config {
     pub fn worker_count(&self) -> usize {
         if self.workers > 0 { self.workers } else { cores().min(self.memory.workers_max()) }
+    }
+
+    /// Whether other hosts can reach `listen`.
+    pub fn is_on_network(&self) -> bool {
+        !self.listen.ip().is_loopback()
+    }
+
+    /// Whether the node refuses the clients at its address until the cluster has users.
+    pub fn needs_users(&self) -> bool {
+        self.is_on_network() && !self.insecure
     }
 
     /// Whether workers busy-poll. With a single CPU, the event that a thread waits for can't happen while it polls.

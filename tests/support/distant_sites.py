@@ -161,7 +161,8 @@ class SiteNode(Node):
     ) -> None:
         super().__init__(name, folder, program, tls=tls, host=sites.host(site))
         self.site = site
-        self.settings["insecure"] = not tls
+        # With TLS too, because clients at other sites connect before there are users.
+        self.settings["insecure"] = True
         self._sites = sites
 
     def network(self) -> AbstractContextManager[None]:

@@ -106,6 +106,11 @@ pub struct Identity {
     /// File containing a user's token. Alternatively, set QUORATE_TOKEN to the token itself.
     #[arg(long, value_name = "FILE", value_parser = file(), env = "QUORATE_TOKEN_FILE", help_heading = "Connection")]
     pub token_file: Option<PathBuf>,
+
+    /// File containing the cluster secret, which gives access to a cluster without users. Default: the secret in
+    /// QUORATE_CLUSTER_SECRET_FILE, QUORATE_CLUSTER_SECRET or the file QUORATE_CONFIG.
+    #[arg(long, value_name = "FILE", help_heading = "Connection")]
+    pub secret_file: Option<String>,
 }
 
 /// A path. Variables may be set and empty, which is the same as not set.

@@ -18,6 +18,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::{
     arguments::{Cluster, Identity},
     exit::CommandError,
+    secret,
 };
 
 pub use admin::client::*;
@@ -59,11 +60,34 @@ pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// Connects to the cluster that the arguments name.
+/// Connects to the cluster that the arguments name. If the command has the cluster secret, it shows that in place of
+/// missing or refused credentials, which a cluster without users does not know.
 pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandError> {
+    let Some(proof) = secret::find_token(cluster)? else { return connect_with(cluster, None).await };
+    if !secret::has_credentials(cluster) {
+        return connect_with(cluster, Some(proof)).await;
+    }
+    match connect_with(cluster, None).await {
+        Err(refusal) if refusal.code == "unauthenticated" => match connect_with(cluster, Some(proof)).await {
+            // With users, the command would silently act as `anonymous`.
+            Ok(connection) if has_no_users(&connection).await => Ok(connection),
+            Ok(_) | Err(_) => Err(refusal),
+        },
+        connected => connected,
+    }
+}
+
+async fn has_no_users(connection: &ClusterConnection) -> bool {
+    admin::users::ask(connection, UsersRequest::List).await.is_ok_and(|table| table.users.is_empty())
+}
+
+/// Connects with a token, if one is given, in place of the command's own.
+pub(crate) async fn connect_with(cluster: &Cluster, token: Option<String>) -> Result<ClusterConnection, CommandError> {
     let traceparent = variable("TRACEPARENT");
     let url = cluster.url();
-    let plain = builder(url.clone(), &cluster.identity)
+    let plain = token
+        .into_iter()
+        .fold(builder(url.clone(), &cluster.identity), Builder::token)
         .name(concat!("quorate-cli/", env!("CARGO_PKG_VERSION")))
         .timeout(cluster.timeout)
         .attempt_timeout(url.attempt_timeout.unwrap_or(ATTEMPT_TIMEOUT_MIN.max(cluster.timeout / 3)))

@@ -1,13 +1,11 @@
 //! `quorate init`: bootstraps a new cluster from running nodes that are waiting to join one. The protocol is in
-//! [`daemon::init`].
+//! [`daemon::init`]. It also creates the first operator, if the nodes need one.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use admin::users;
 use clap::Args;
-use daemon::{
-    config::Source,
-    init::{self, Outcome},
-};
+use daemon::init::{self, Outcome};
 use dynamo::operation::{ErrorCode, Failure};
 use reports::names::list;
 use serde_json::json;
@@ -18,11 +16,19 @@ use wire::{Tls, TlsFiles};
 use crate::{
     arguments::{self, Cluster},
     autopilot::PolicyOptions,
-    client,
+    client::{self, Token},
     exit::{CommandError, Exit},
     output::{self, Output},
-    serve,
+    secret,
 };
+
+const OPERATOR_DEFAULT: &str = "root";
+
+/// The minimum length of a given token's random part: 128 bits in hexadecimal.
+const TOKEN_SECRET_BYTES_MIN: usize = 32;
+
+/// The minimum timeout for creating the operator, because nodes that have just started may be slow.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Found a cluster among nodes that were started with --join and have no data.
 #[derive(Debug, Args)]
@@ -33,8 +39,12 @@ command is safe to repeat, interrupt or run concurrently.
 It authenticates with the cluster secret, from --secret-file, QUORATE_CLUSTER_SECRET_FILE, QUORATE_CLUSTER_SECRET or \
 --config. With --autopilot, --min-nodes defaults to the number of replicas.
 
+Nodes on a non-loopback address refuse remote clients until the cluster has users, unless they run with --insecure. \
+For such nodes, the command creates the operator `root` and prints its token. If it is interrupted before that, run \
+`quorate auth add root --operator --secret-file FILE`.
+
 Examples:
-  quorate init --endpoints 10.0.0.1:7601 --secret-file /etc/quorate/secret
+  quorate init --endpoints 10.0.0.1:7601 --tls-ca ca.crt --secret-file /etc/quorate/secret > root.token
   quorate init --nodes 5 --autopilot --min-nodes 3 --remove-dead-after 1h")]
 pub struct Init {
     /// Minimum number of founders. The default is the nodes' cluster.replicas.
@@ -52,9 +62,18 @@ pub struct Init {
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = arguments::duration)]
     wait: Duration,
 
-    /// File that contains the cluster secret.
-    #[arg(long, value_name = "FILE")]
-    secret_file: Option<String>,
+    /// Create a first operator with this name, even on nodes that are on loopback or insecure.
+    #[arg(long, value_name = "NAME", value_parser = arguments::user)]
+    operator: Option<String>,
+
+    /// Create the first operator with the token in QUORATE_TOKEN instead of a new one. The token is the operator's name,
+    /// a dot, and at least 32 random letters and digits.
+    #[arg(long, conflicts_with = "operator")]
+    operator_from_token: bool,
+
+    /// Create no operator, because the cluster will be linked as a new region or get its users later.
+    #[arg(long, conflicts_with_all = ["operator", "operator_from_token"])]
+    no_operator: bool,
 
     /// A node's configuration file, to read the cluster secret from.
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
@@ -72,7 +91,7 @@ impl Init {
         let init = init::Init {
             endpoints: self.cluster.url().endpoints,
             tls: self.tls()?,
-            secret: self.secret()?,
+            secret: secret::read(&self.cluster.identity, self.config.as_deref())?,
             nodes_min: self.nodes,
             autopilot: self.autopilot.then(|| self.policy.action()),
             wait: self.wait,
@@ -80,29 +99,63 @@ impl Init {
         if init.endpoints.is_empty() {
             return Err(CommandError::usage("specify a node with --endpoints or QUORATE_ENDPOINTS"));
         }
+        let given = self.operator_from_token.then(given_operator).transpose()?;
+        let is_requested = self.operator.is_some() || given.is_some();
+        if is_requested && init.secret.is_default() {
+            return Err(CommandError::usage(
+                "users need a private cluster secret; set it on all nodes, and pass --secret-file",
+            ));
+        }
         let running = init.run(|reason| eprintln!("waiting: {reason}"));
         let outcome = client::block_on(async { LocalSet::new().run_until(running).await.map_err(failed) })?;
-        match (self.cluster.output, outcome) {
-            (Output::Json, Outcome::Founded { names }) => output::print_json(&json!({"founded": true, "nodes": names})),
-            (Output::Json, Outcome::Exists { .. }) => output::print_json(&json!({"founded": false})),
-            (Output::Table, Outcome::Founded { names }) => output::say!("founded a ring of {}", list(&names)),
-            (Output::Table, Outcome::Exists { address }) => output::say!("{address} already has a ring; nothing to do"),
-        }?;
+        let (names, needs_users) = match outcome {
+            Outcome::Founded { names, needs_users } => (names, needs_users),
+            Outcome::Exists { address } => {
+                let text = format!("{address} already has a ring; nothing to do");
+                return self.cluster.output.print(&json!({"founded": false}), &text);
+            }
+        };
+        let founded = format!("founded a ring of {}", list(&names));
+        if !is_requested && (self.no_operator || !needs_users) {
+            return self.cluster.output.print(&json!({"founded": true, "nodes": names}), &founded);
+        }
+        eprintln!("{founded}");
+        let (operator, token) = self.add_operator(given, &init.secret)?;
+        eprintln!("created the operator {operator}");
+        match (self.cluster.output, token) {
+            (Output::Json, token) => {
+                output::print_json(&json!({"founded": true, "nodes": names, "operator": operator, "token": token}))?;
+            }
+            // Alone, so that it can be written into a file.
+            (Output::Table, Some(token)) => output::print_line(token)?,
+            (Output::Table, None) => {}
+        }
         Ok(Exit::Done)
     }
 
-    /// Reads the secret as a node does, so that both get the same bytes.
-    fn secret(&self) -> Result<Secret, CommandError> {
-        let variables =
-            serve::variables().filter(|(name, _)| self.config.is_some() || name.starts_with("QUORATE_CLUSTER_SECRET"));
-        let mut source = Source::defaults().environment(variables).set("insecure", "true");
-        if let Some(file) = &self.config {
-            source = source.file(file);
-        }
-        if let Some(file) = &self.secret_file {
-            source = source.set("cluster.secret_file", file);
-        }
-        source.load().map(|config| config.cluster.secret).map_err(|error| CommandError::usage(error.to_string()))
+    /// Returns the operator's name, and its token if that is new.
+    fn add_operator(
+        &self,
+        given: Option<(String, Token)>,
+        secret: &Secret,
+    ) -> Result<(String, Option<String>), CommandError> {
+        let (name, stored, token) = match given {
+            Some((name, stored)) => (name, stored, None),
+            None => {
+                let name = self.operator.as_deref().unwrap_or(OPERATOR_DEFAULT);
+                let (token, stored) = users::new_token(name, None)?;
+                (name.to_owned(), stored, Some(token))
+            }
+        };
+        let mut cluster = self.cluster.clone();
+        // The shell may have created the token file, empty, for this command's output.
+        (cluster.identity.token_file, cluster.timeout) = (None, cluster.timeout.max(OPERATOR_TIMEOUT));
+        let added = client::block_on(async {
+            let connection = client::connect_with(&cluster, secret::token(&cluster, secret)).await?;
+            Ok(users::add_first_operator(&connection, &name, stored).await?)
+        });
+        added.map_err(|error| error.next(format!("quorate auth add {name} --operator --secret-file FILE")))?;
+        Ok((name, token))
     }
 
     fn tls(&self) -> Result<Option<Arc<Tls>>, CommandError> {
@@ -121,6 +174,20 @@ impl Init {
             true => Ok(None),
             false => Tls::load(files).map(Some).map_err(|error| CommandError::usage(format!("tls: {error}"))),
         }
+    }
+}
+
+/// The name and the stored form of the token in `QUORATE_TOKEN`.
+fn given_operator() -> Result<(String, Token), CommandError> {
+    let token = client::variable("QUORATE_TOKEN").unwrap_or_default();
+    let (name, random) = token.trim().rsplit_once('.').unwrap_or_default();
+    let is_plain = random.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    match arguments::user(name) {
+        Ok(name) if is_plain && random.len() >= TOKEN_SECRET_BYTES_MIN => Ok((name, users::stored_token(token.trim()))),
+        Ok(_) | Err(_) => Err(CommandError::usage(format!(
+            "QUORATE_TOKEN must be a user name, a dot, and at least {TOKEN_SECRET_BYTES_MIN} random letters and digits"
+        ))
+        .next("export QUORATE_TOKEN=root.$(openssl rand -hex 32)")),
     }
 }
 

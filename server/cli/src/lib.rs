@@ -42,6 +42,7 @@ mod reference;
 pub mod region;
 pub mod repair;
 pub mod ring;
+mod secret;
 pub mod serve;
 pub mod settings;
 pub mod slow;

@@ -41,12 +41,13 @@ for a peer and requests to join:
 
 Alternatively, start all nodes with the same --join list, and run `quorate init` once.
 
-A node that has neither data nor --join creates a new ring.
+Without data, --join, --found or cluster.members, a node founds a new ring on a loopback address, and refuses to start \
+on any other.
 
 Exit codes:
    0  stopped on request
    1  failed
-   2  invalid configuration
+   2  invalid configuration, or no ring to join
    9  the data directory is unusable
   10  cannot listen on the address
   11  the data directory is a stale copy, is in use elsewhere as a copy, or belongs to another
@@ -69,7 +70,7 @@ pub struct Serve {
     #[arg(long, value_name = "HOST:PORT,…")]
     pub join: Option<String>,
     /// Create a new ring if this node has no data and no --join node has a ring. Use it only for the first start of the
-    /// first node. With cluster.members, it declares the cluster new, so the node does not wait for a majority.
+    /// first node. With cluster.members, it declares the cluster new, so the node does not wait for the others.
     #[arg(long)]
     pub found: bool,
     /// Declare that all founders run this release, so that a new ring has its cluster version before they have met.
@@ -90,7 +91,8 @@ pub struct Serve {
     /// Address and port for the HTTP API, metrics, health checks and the web console.
     #[arg(long, value_name = "ADDRESS")]
     pub http: Option<String>,
-    /// Allow unencrypted connections on a non-loopback address.
+    /// Trust the network: allow unencrypted connections on a non-loopback address, and give everyone full access while
+    /// the cluster has no users.
     #[arg(long)]
     pub insecure: bool,
     /// Compact all data files before serving, whatever their size. `quorate node compact` does this without a restart.
@@ -186,9 +188,11 @@ pub(crate) fn configured_name() -> Result<String, CommandError> {
 
 fn exit_code(error: &ServeError) -> u8 {
     match error {
-        ServeError::Plan(_) | ServeError::Memory(_) | ServeError::Tls(_) | ServeError::Contradiction { .. } => {
-            EXIT_CONFIGURATION
-        }
+        ServeError::Plan(_)
+        | ServeError::Memory(_)
+        | ServeError::Tls(_)
+        | ServeError::NoRing(_)
+        | ServeError::Contradiction { .. } => EXIT_CONFIGURATION,
         ServeError::Store(_) | ServeError::Layout { .. } | ServeError::Adopt(_) | ServeError::Version(_) => EXIT_DATA,
         ServeError::Listen(_) => EXIT_ADDRESS,
         ServeError::OldCopy(_) | ServeError::OtherRing(_) => EXIT_OLD_COPY,

@@ -49,11 +49,11 @@ pub struct Init {
 pub enum Outcome {
     Founded {
         names: Vec<String>,
+        /// Whether any founder refuses remote clients until the cluster has users.
+        needs_users: bool,
     },
     /// The node at this address has a ring.
-    Exists {
-        address: String,
-    },
+    Exists { address: String },
 }
 
 /// The nodes that are waiting for a ring, keyed by each address at which they were reached.
@@ -99,7 +99,8 @@ impl Init {
                 sleep(RETRY_INTERVAL).await;
             }
         }
-        Ok(Outcome::Founded { names: names(&distinct(&candidates)) })
+        let needs_users = candidates.values().any(|node| node.needs_users);
+        Ok(Outcome::Founded { names: names(&distinct(&candidates)), needs_users })
     }
 
     async fn attempt(&self) -> Result<Candidates, Interruption> {

@@ -420,13 +420,18 @@ fn check(gateway: &Gateway, origin: &Origin, head: &Parts) -> Result<(), Problem
             ));
         }
     }
-    // DNS rebinding: a site can point its name at this address, and then send same-origin requests. If the cluster has
-    // users, the site lacks a token; otherwise only the `Host` header reveals it.
-    let is_own = || host(&head.uri, &head.headers).as_deref().is_none_or(is_own_name);
+    // DNS rebinding: a site can point its name at this address, and then send same-origin requests. Where they need no
+    // token, only the `Host` header reveals it. The browser can be at any address, such as that of a container bridge.
+    let (node, config) = (&gateway.node, gateway.node.config());
+    let is_known = |host: String| is_own_name(&host) || config.http.hosts.contains(&host);
+    let is_own = || host(&head.uri, &head.headers).is_none_or(is_known);
     let shown = head.headers.get(header::HOST).filter(|_| head.uri.authority().is_none());
-    if origin.address.ip().is_loopback() && gateway.node.is_open() && !origin.judged_host(shown, is_own) {
-        let message = "the cluster has no users, so this node accepts only local host names in the Host header; nothing was \
-             done. Add users (quorate auth add), or have the proxy send `Host: localhost`";
+    let lacks_token =
+        || head.headers.get(header::AUTHORIZATION).is_none_or(|it| token_of(it).is_ok_and(|it| it.is_empty()));
+    let is_anonymous = || !config.tls.is_on() && node.has_anonymous_user() && lacks_token();
+    if !origin.judged_host(shown, is_own) && (node.is_open() || is_anonymous()) {
+        let message = "the cluster has no users or admits `anonymous`, so this node accepts only local host names and those \
+             in http.hosts; nothing was done. Add the name in the Host header to http.hosts, or require tokens";
         return Err(Problem::new("misdirected", message));
     }
     Ok(())
@@ -454,7 +459,7 @@ fn is_own_name(host: &str) -> bool {
     let is_private = |end: &str| host.ends_with(end);
     !host.contains('.')
         || host.parse::<std::net::IpAddr>().is_ok()
-        || [".localhost", ".local", ".internal"].into_iter().any(is_private)
+        || [".localhost", ".local", ".internal", ".svc"].into_iter().any(is_private)
 }
 
 #[cfg(test)]
@@ -506,7 +511,7 @@ mod tests {
 
     #[test]
     fn names_of_this_machine_are_no_public_ones() {
-        for own in ["localhost", "127.0.0.1", "::1", "quorate", "db.internal", "n1.local"] {
+        for own in ["localhost", "127.0.0.1", "::1", "quorate", "db.internal", "n1.local", "quorate.db.svc"] {
             assert!(is_own_name(own), "{own}");
         }
         assert!(!is_own_name("evil.example") && !is_own_name("127.0.0.1.evil.example"));

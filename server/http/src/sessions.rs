@@ -35,7 +35,7 @@ pub(super) struct Origin {
     user: Option<String>,
     /// True if the node requires TLS but the connection is plaintext.
     pub(super) lacks_tls: bool,
-    /// Cache of the last `Host` header, and whether it is a local name that no internet site can have.
+    /// Cache of the last `Host` header, and whether it is a name that no foreign site can have.
     host: Mutex<Option<(HeaderValue, bool)>>,
     /// Cache of the last receipt (the list of nodes that responded) that was sent, with its header text.
     receipt: Mutex<Option<(Receipt, HeaderValue)>>,
@@ -129,7 +129,7 @@ impl Gateway {
         let (shown, was_open) = (headers.get(AUTHORIZATION), self.node.is_open());
         let token = match (shown, &origin.user) {
             // Without users tokens mean nothing, and all callers share a client.
-            _ if was_open => String::new(),
+            _ if was_open => self.node.token_without_users(origin.address.ip())?,
             (Some(shown), _) => {
                 let token = token_of(shown)?;
                 self.node.check_token(&token)?;

@@ -22,7 +22,7 @@ use wire::Certificate;
 use super::{
     Access, Snapshot,
     clients::{Client, Identity, Registration},
-    refused, shown,
+    no_users, refused, shown,
 };
 use crate::process::clock::wall_ms;
 
@@ -46,6 +46,8 @@ pub struct Caller {
     user: String,
     /// The hash of the token that it presented.
     token: Option<[u8; 32]>,
+    /// Whether it is served while there are no users.
+    is_trusted: bool,
     snapshot: RefCell<Arc<Snapshot>>,
     /// The last authorization result: the operations of a batch usually have the same kind and bucket.
     last: RefCell<Option<(Role, Bytes, bool)>>,
@@ -73,6 +75,8 @@ impl Caller {
         agent: &str,
     ) -> Result<Rc<Self>, Failure> {
         access.check_not_pending()?;
+        let delegated = access.user_of_delegation(credentials);
+        let is_trusted = delegated.is_some() || access.check_trusted(origin.address.ip()).is_ok();
         // The connections of one HTTP caller share a client, so there is no port.
         let forwarded = access.forwarded(client, credentials).map(|(name, ip)| (name, SocketAddr::new(ip, 0)));
         let (client, address) = forwarded.unwrap_or((client, origin.address));
@@ -82,7 +86,8 @@ impl Caller {
                 let name = origin.certificate.as_ref().map(|certificate| certificate.name.clone());
                 (name.filter(|name| name != ANONYMOUS).unwrap_or_default(), None)
             }
-            token => match access.user_of_delegation(token) {
+            token => match delegated {
+                Some(user) if user == ANONYMOUS => (String::new(), None),
                 Some(user) => (user, None),
                 None => {
                     let user = access.user_of(token).inspect_err(|failure| {
@@ -97,6 +102,7 @@ impl Caller {
             access: Arc::clone(access),
             origin: origin.clone(),
             token,
+            is_trusted,
             snapshot: RefCell::new(access.snapshot()),
             last: RefCell::default(),
             refusals: Cell::new(0),
@@ -282,6 +288,10 @@ impl Caller {
             self.last.replace(None);
         }
         let snapshot = Arc::clone(&self.snapshot.borrow());
+        if snapshot.is_open && !self.is_trusted {
+            self.note_refusal("a remote client of a cluster without users");
+            return Err(no_users());
+        }
         if let (Some(token), false) = (&self.token, snapshot.is_open)
             && !snapshot.table.user(&self.user).is_some_and(|user| user.accepts(token, wall_ms()))
         {

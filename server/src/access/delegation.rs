@@ -1,11 +1,12 @@
 //! Delegation tokens, with which a node acts for a user on other nodes. An HTTP client that authenticates with a
 //! certificate is known only to the node that verified it, but its operations go to the owners of their keys. The token
-//! is a MAC under the cluster's secret, and is never given to clients.
+//! is a MAC under the cluster's secret, and is never given to clients. Commands that have the secret prove it in the
+//! same way.
 
 use std::net::IpAddr;
 
 use blake3::Hash;
-use dynamo::ident::is_bucket_name;
+use dynamo::{access::ANONYMOUS, ident::is_bucket_name};
 
 use super::Access;
 use crate::config::Secret;
@@ -20,6 +21,12 @@ const PURPOSE: &str = "quorate 2026-12 token of a node for a user";
 /// The token with which a node acts for a user.
 pub fn delegated_token(secret: &Secret, user: &str) -> String {
     format!("{user}.{MARK}{}", proof(secret, user).to_hex())
+}
+
+/// The token that proves possession of the secret to a cluster without users. Once there are users, it has only the
+/// rights of `anonymous`. `None` for the public default secret.
+pub fn secret_token(secret: &Secret) -> Option<String> {
+    (!secret.is_default()).then(|| delegated_token(secret, ANONYMOUS))
 }
 
 /// Returns the signed suffix that a node appends to its client name when it acts for an HTTP caller, so that the audit

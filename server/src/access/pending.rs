@@ -19,6 +19,8 @@ const RETRY_AFTER_MS: u32 = 250;
 
 pub(super) struct Pending {
     is_pending: AtomicBool,
+    /// Whether only all members together can tell that the ring is new.
+    needs_all: bool,
     ended: Notify,
 }
 
@@ -40,10 +42,12 @@ impl Pending {
         if stored != Some(is_unknown) {
             store.put_access_pending(is_unknown)?;
         }
-        // No users can be added while the secret is the public default. The stored flag is kept, because the secret may
-        // have been omitted by mistake.
-        let is_pending = is_unknown && !config.cluster.secret.is_default();
-        Ok(Self { is_pending: AtomicBool::new(is_pending), ended: Notify::new() })
+        // No users can be added while the secret is the public default, but a node on the network may have lost data. The
+        // stored flag is kept, because the secret may have been omitted by mistake.
+        let is_pending = is_unknown && (config.is_on_network() || !config.cluster.secret.is_default());
+        // Listed members found the same ring again whenever their disks are empty. `init` has already asked everyone.
+        let needs_all = config.is_on_network() && config.join.through.is_empty();
+        Ok(Self { is_pending: AtomicBool::new(is_pending), needs_all, ended: Notify::new() })
     }
 }
 
@@ -58,8 +62,8 @@ impl Access {
         if !self.is_pending() {
             return Ok(());
         }
-        let message = "this node started on an empty disk and does not know yet whether its cluster has users; nothing was \
-             done. Start the other nodes, or use one of them";
+        let message = "this node started on an empty disk and does not know yet whether its cluster has users or \
+             data; nothing was done. Start the other nodes, or use one of them";
         Err(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Unavailable, message) })
     }
 
@@ -83,14 +87,19 @@ impl Access {
         }
         Ok(())
     }
+
+    /// Whether one round of comparisons with all other members settles a pending table. Each answer is whether that
+    /// member's table is pending too; `None` stands for no answer.
+    pub fn is_settled_by(&self, answers: &[Option<bool>], is_member: bool) -> bool {
+        ends_pending(answers, is_member, self.pending.needs_all)
+    }
 }
 
-/// Whether one round of comparisons with all other members settles a pending table. Each answer is whether that
-/// member's table is pending too; `None` stands for no answer. It is settled by a member that knows, or by a majority
-/// of new members.
-pub fn ends_pending(answers: &[Option<bool>], is_member: bool) -> bool {
+/// A table is settled by a member that knows, or by enough new members: all of them, or a majority.
+fn ends_pending(answers: &[Option<bool>], is_member: bool, needs_all: bool) -> bool {
     let (members, new) = (answers.len() + 1, answers.iter().flatten().count() + 1);
-    answers.contains(&Some(false)) || is_member && new > members / 2
+    let needed = if needs_all { members } else { members / 2 + 1 };
+    answers.contains(&Some(false)) || is_member && new >= needed
 }
 
 #[cfg(test)]
@@ -100,10 +109,17 @@ mod tests {
     #[test]
     fn one_member_that_knows_or_a_majority_of_new_ones_is_enough() {
         let (knows, new, away) = (Some(false), Some(true), None);
+        let ends_pending = |answers: &[Option<bool>], is_member| ends_pending(answers, is_member, false);
         assert!(ends_pending(&[knows, away, away, away], false));
         assert!(ends_pending(&[new, away], true) && ends_pending(&[new, new, away, away], true));
         assert!(!ends_pending(&[away], true) && !ends_pending(&[away, away], true));
         assert!(!ends_pending(&[new, away, away], true) && !ends_pending(&[new, away, away, away], true));
         assert!(!ends_pending(&[new, new], false), "a node that joins founds nothing");
+    }
+
+    #[test]
+    fn listed_members_on_the_network_wait_for_one_that_may_have_data() {
+        assert!(!ends_pending(&[Some(true), None], true, true));
+        assert!(ends_pending(&[Some(true), Some(true)], true, true) && ends_pending(&[Some(false), None], true, true));
     }
 }

@@ -8,7 +8,7 @@ use dynamo::{
     upgrade::ClusterVersion,
 };
 
-use super::Config;
+use super::{Config, Secret};
 use store::BUDGET_BYTES_MIN;
 
 /// Upper bound for the value size limit. Larger values would need disproportionate frames, disk pages and repairs.
@@ -116,6 +116,15 @@ fn check_cluster(config: &Config) -> Vec<String> {
     }
     if cluster.secret.bytes().len() < SECRET_BYTES_MIN {
         errors.push(format!("cluster.secret: must be at least {SECRET_BYTES_MIN} characters long"));
+    }
+    let has_public_secret = cluster.secret.is_default() || cluster.accepted_secrets.iter().any(Secret::is_default);
+    if has_public_secret && config.needs_users() && config.tls.is_on() {
+        errors.push(
+            "cluster.secret: other hosts can reach this node, so it must not use or accept the public default secret; \
+             give all nodes the same cluster.secret_file (`openssl rand -hex 32`), or set `insecure = true` if the \
+             network is trusted"
+                .into(),
+        );
     }
     if !(1..=REPLICAS_MAX).contains(&cluster.replicas) {
         errors.push(format!("cluster.replicas: must be 1 to {REPLICAS_MAX}"));

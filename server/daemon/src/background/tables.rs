@@ -14,7 +14,7 @@ use dynamo::{
     ring::topology,
 };
 use futures_util::{StreamExt, stream};
-use server::{access, membership::RingSnapshot, process::clock::jitter};
+use server::{membership::RingSnapshot, process::clock::jitter};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -49,7 +49,7 @@ pub(crate) async fn spread(host: &NodeHost) {
         let mut answers: Vec<Option<bool>> = Vec::new();
         if is_first || access.is_pending() {
             let asks_all = match access.is_pending() {
-                // In a new ring, one node must get replies from a majority: a Paxos acceptor or, if that takes too
+                // In a new ring, one node must get replies from a majority, or from all: a Paxos acceptor or, if that takes too
                 // long, any node.
                 true => std::mem::take(&mut is_overdue) || known.is_acceptor(membership.id) || !known.is_large(),
                 false => !access.is_relayed(),
@@ -67,7 +67,7 @@ pub(crate) async fn spread(host: &NodeHost) {
             tracing::warn!(target: LOG, "{}", failure.message);
         }
         if access.is_pending()
-            && access::ends_pending(&answers, known.me.is_some())
+            && access.is_settled_by(&answers, known.me.is_some())
             && let Err(failure) = host.blocking(|host| host.node.access.end_pending()).await
         {
             tracing::warn!(target: LOG, "{}", failure.message);
@@ -83,7 +83,7 @@ pub(crate) async fn spread(host: &NodeHost) {
                 tracing::warn!(
                     target: LOG,
                     "this node started on an empty disk and will not serve clients until it knows whether its \
-                     cluster has users; start the other nodes. If the cluster is new and most of its founding nodes \
+                     cluster has users; start the other nodes. If the cluster is new and some of its founding nodes \
                      are down, restart this node once with --found"
                 );
             }

@@ -13,7 +13,8 @@ use dynamo::upgrade::ClusterVersion;
 use level::filter;
 pub(super) use level::notes as level_notes;
 use readers::{
-    address, addresses, boolean, buckets, host_and_port, log_format, members, number, optional_address, path, text,
+    address, addresses, boolean, buckets, host_and_port, host_names, log_format, members, number, optional_address,
+    path, text,
 };
 use server::config::{Config, LogFormat, Secret};
 use toml::Value;
@@ -92,7 +93,8 @@ pub(super) static FIELDS: &[Field] = fields! {
     /// Maximum size of a value, up to 16777216 bytes (16 MiB). Must be the same on all nodes. Keep larger
     /// data in a blob store.
     value_bytes_max: bytes,
-    /// Allow plain TCP, without client authentication, on an address that other hosts can reach.
+    /// Trust the network: allow plain TCP on an address that other hosts can reach, and give them full access
+    /// while the cluster has no users.
     insecure: boolean,
     /// PEM file with the CA certificates that sign all node and client certificates. Setting it enables TLS
     /// 1.3 for all connections; empty disables TLS. `quorate certs` creates a CA and certificates. Changed
@@ -111,6 +113,14 @@ pub(super) static FIELDS: &[Field] = fields! {
     /// IP address and port for the HTTP API, /metrics, health checks and the web console. Empty disables
     /// HTTP. It uses the same certificates and users as `listen`.
     http.listen: optional_address,
+    /// Public host names under which clients and load balancers reach the HTTP API. While requests need no
+    /// token, the node refuses all others, to prevent DNS rebinding. IP addresses, names without a dot, and
+    /// names that end in .localhost, .local, .internal or .svc are always accepted.
+    /// #hosts = ["quorate.example.com"]
+    http.hosts: custom(|config, value| {
+        config.http.hosts = host_names(value).map_err(|error| vec![error])?;
+        Ok(())
+    }),
     /// How long a node keeps serving during shutdown after /health/ready starts to fail, so that load
     /// balancers can move traffic to other nodes. The node skips this wait if its readiness was not checked
     /// in the last minute.
@@ -127,7 +137,7 @@ pub(super) static FIELDS: &[Field] = fields! {
     cluster.name: text,
     /// Shared secret that authenticates nodes to each other and encrypts contexts. Must be the same on all
     /// nodes and at least 16 characters long; generate one with `openssl rand -hex 32`. If it is unset, a
-    /// publicly known secret is used and `quorate status` shows a warning.
+    /// publicly known secret is used, which requires a loopback address or `insecure`.
     /// #secret = "..."
     cluster.secret: custom(|config, value| {
         config.cluster.secret = Secret::new(text(value).map_err(|error| vec![error])?);
@@ -153,10 +163,10 @@ pub(super) static FIELDS: &[Field] = fields! {
         config.cluster.version = ClusterVersion(number(value).map_err(|error| vec![error])?);
         Ok(())
     }),
-    /// The nodes that found the ring together. Must be the same on all of them. If unset, this node founds a
-    /// ring alone. `zone` (failure domain, such as a rack) and `weight` (relative share of the data) are
-    /// optional. Ignored once the data directory exists: from then on, add and remove nodes with
-    /// `quorate serve --join` and `quorate ring`.
+    /// The nodes that found the ring together. Must be the same on all of them. On a non-loopback
+    /// address, they serve once all of them have started. `zone` (failure domain, such as a rack) and `weight`
+    /// (relative share of the data) are optional. Ignored once the data directory exists: from then on, add and
+    /// remove nodes with `quorate serve --join` and `quorate ring`.
     /// #members = [
     /// #  { name = "n1", address = "10.0.0.1:7601", zone = "a", weight = 100 },
     /// #  { name = "n2", address = "10.0.0.2:7601", zone = "b", weight = 100 },
@@ -164,16 +174,16 @@ pub(super) static FIELDS: &[Field] = fields! {
     cluster.members: custom(members),
     /// Addresses of other nodes in the ring. A node without data ignores `cluster.members`, waits until one
     /// of these responds and stages its join; `quorate ring plan` and `quorate ring commit` then add it. A
-    /// node with data uses the list to find peers whose addresses have changed. Always set this: otherwise a
-    /// node with a new disk founds a separate ring.
+    /// node with data uses the list to find peers whose addresses have changed. Always set this, so that a
+    /// node with a new disk can rejoin its ring.
     /// #through = ["10.0.0.1:7601", "10.0.0.2:7601"]
     join.through: custom(|config, value| {
         config.join.through = addresses(value).map_err(|error| vec![error])?;
         Ok(())
     }),
-    /// Found a new ring if this node has no data and no node in `join.through` has a ring. Use this only for
-    /// the first start of the first node, and keep it out of the node's regular configuration.
-    /// `quorate init` founds a ring without this setting.
+    /// Found a new ring if this node has no data and no node in `join.through` has a ring. On a
+    /// non-loopback address, only `quorate serve --found` can set this, because a file or variable would outlive
+    /// a lost disk. `quorate init` founds a ring without it.
     join.found: boolean,
     /// Name of a permanently lost member that this node replaces. Leave it empty for a normal join.
     join.replaces: text,

@@ -4,6 +4,7 @@
 use std::{
     fs::File,
     io::{self, Read},
+    os::unix::fs::PermissionsExt,
     path::Path,
 };
 
@@ -27,6 +28,19 @@ pub(super) fn secret(path: &Path) -> Result<(String, bool), String> {
     let text = String::from_utf8(bytes(path)?).or_else(|error| decoded(error.as_bytes(), path))?;
     let secret = text.trim();
     Ok((secret.to_owned(), secret.starts_with('\u{feff}')))
+}
+
+/// Refuses a file with secrets that every local account can reach and read.
+pub(super) fn check_private(path: &Path) -> Result<(), String> {
+    let Ok(real) = path.canonicalize() else { return Ok(()) };
+    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.permissions().mode() & bit != 0);
+    if allows(&real, 0o004) && real.ancestors().skip(1).all(|directory| allows(directory, 0o001)) {
+        let path = path.display();
+        return Err(format!(
+            "every account on this machine can read the cluster secret in {path}; run `chmod o-r {path}`"
+        ));
+    }
+    Ok(())
 }
 
 /// Reads and validates a secret for a reload.

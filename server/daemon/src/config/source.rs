@@ -192,6 +192,20 @@ impl Source {
                 Err(error) => errors.push(error),
             }
         }
+        let is_found_by_flag = self.flags.iter().any(|(key, _)| key == "join.found");
+        if config.join.found && config.is_on_network() && !is_found_by_flag {
+            config.join.found = false;
+            notes.push(
+                "join.found is ignored on a non-loopback address, because the node would found another ring after \
+                 losing its disk; pass --found for the first start instead"
+                    .to_owned(),
+            );
+        }
+        if config.is_on_network() {
+            errors.extend(self.environment.keys().filter_map(|name| variables::hazard(name)));
+            let secret_files = [&config.cluster.secret_file, &config.cluster.accepted_secrets_file];
+            errors.extend(secret_files.into_iter().filter_map(|path| file::check_private(path).err()));
+        }
         errors.extend(check(&config));
         if errors.is_empty() { Ok(config) } else { Err(ConfigError { errors }) }
     }

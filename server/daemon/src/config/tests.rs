@@ -1,6 +1,6 @@
 //! Tests for loading the configuration from files, environment variables and flags, and for its error messages.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use dynamo::layout::{ConflictRule, Level};
 use server::config::{Config, LogFormat};
@@ -250,6 +250,47 @@ fn an_open_address_needs_consent() {
     let errors = load("listen = '0.0.0.0:7601'").unwrap_err();
     assert!(errors[0].contains("insecure = true"), "{errors:?}");
     assert!(load("listen = '0.0.0.0:7601'\ninsecure = true").is_ok());
+}
+
+#[test]
+fn only_a_flag_founds_a_ring_on_the_network() {
+    assert!(load("join.found = true").unwrap().join.found);
+    assert!(!load("listen = '0.0.0.0:7601'\ninsecure = true\njoin.found = true").unwrap().join.found);
+    let source = Source::defaults().set("listen", "0.0.0.0:7601").set("insecure", "true");
+    assert!(source.set("join.found", "true").load().unwrap().join.found);
+}
+
+#[test]
+fn a_node_on_the_network_needs_a_private_secret() {
+    refused("listen = '0.0.0.0:7601'\n[tls]\nca = 'a'\ncertificate = 'b'\nkey = 'c'", &["public default secret"]);
+    let file = tempfile::NamedTempFile::new_in("/tmp").unwrap();
+    fs::write(&file, "a secret that is long enough").unwrap();
+    let config = format!("listen = '0.0.0.0:7601'\ninsecure = true\ncluster.secret_file = {:?}", file.path());
+    assert!(load(&config).is_ok());
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+    refused(&config, &["chmod o-r"]);
+}
+
+#[test]
+fn a_node_on_the_network_refuses_misspelt_variables_that_protect_its_data() {
+    let source = Source::defaults().set("listen", "0.0.0.0:7601").set("insecure", "true");
+    let load = |name: &str| source.clone().environment([(name.to_owned(), "1".to_owned())]).load();
+    for name in ["QUORATE_DATA_DIR", "QUORATE_CLUSTER_SECRETFILE", "QUORATE_TLS_KEYS"] {
+        assert!(load(name).unwrap_err().errors[0].contains("rename it to"), "{name}");
+    }
+    for name in ["QUORATE_DATA", "QUORATE_PORT", "QUORATE_NODE", "QUORATE_TOKEN_FILE"] {
+        assert!(load(name).is_ok(), "{name}");
+    }
+}
+
+#[test]
+fn http_hosts_are_bare_names() {
+    for hosts in ["['DB.example.com', 'b.example']", "'db.example.com, b.example'"] {
+        assert_eq!(load(format!("http.hosts = {hosts}")).unwrap().http.hosts, ["db.example.com", "b.example"]);
+    }
+    for wrong in ["https://db.example.com", "db.example.com:7680", "*.example.com"] {
+        refused(&format!("http.hosts = ['{wrong}']"), &["without a scheme, port or wildcard"]);
+    }
 }
 
 #[test]

@@ -60,13 +60,28 @@ fn is_injected(name: &str, value: &str) -> bool {
 
 /// The warning for a variable that is not a known setting.
 pub(super) fn misspelt(name: &str) -> Option<String> {
-    if OTHERS.contains(&name) || FIELDS.iter().any(|field| of(field) == name) {
+    if is_known(name) {
         return None;
     }
-    let key = name.strip_prefix(PREFIX).unwrap_or(name).to_lowercase();
-    let field = suggest(&key).and_then(|key| FIELDS.iter().find(|field| field.key == key));
-    Some(match field {
+    Some(match meant(name) {
         Some(field) => format!("{name} is not a setting and has no effect; did you mean {}?", of(field)),
         None => format!("{name} is not a setting and has no effect; `quorate config default` lists all settings"),
     })
+}
+
+/// The error for a variable that looks like a setting without which a node would lose or expose its data.
+pub(super) fn hazard(name: &str) -> Option<String> {
+    let protects =
+        |field: &&Field| field.key == "data" || field.key.starts_with("tls.") || field.key.contains("secret");
+    let field = meant(name).filter(protects).filter(|_| !is_known(name))?;
+    Some(format!("{name} is not a setting; rename it to {}, or unset it", of(field)))
+}
+
+fn is_known(name: &str) -> bool {
+    OTHERS.contains(&name) || FIELDS.iter().any(|field| of(field) == name)
+}
+
+fn meant(name: &str) -> Option<&'static Field> {
+    let key = suggest(&name.strip_prefix(PREFIX).unwrap_or(name).to_lowercase())?;
+    FIELDS.iter().find(|field| field.key == key)
 }

@@ -48,6 +48,9 @@ pub(crate) struct Candidate {
     /// Its `--join` list.
     pub(crate) through: Vec<String>,
     pub(crate) cluster: ClusterOptions,
+    /// Whether it will refuse remote clients until the cluster has users.
+    #[serde(default)]
+    pub(crate) needs_users: bool,
 }
 
 /// The settings on which all initial members (founders) must agree.

@@ -22,6 +22,13 @@ pub enum ServeError {
     /// The node can't join the ring.
     #[error("can't join the ring: {0}")]
     Join(String),
+    /// A node on the network has no data, and was told neither to found a ring nor to join one.
+    #[error(
+        "{} holds no data, and this node has no ring to join; nothing was done. If it had data, mount its volume. To \
+         join a ring, or to wait for `quorate init`, pass --join HOST:PORT. To found a new ring, pass --found once",
+        .0.display()
+    )]
+    NoRing(PathBuf),
     /// A signal cancelled startup.
     #[error("stopped by a signal during startup; nothing was done")]
     Stopped,

@@ -72,6 +72,9 @@ impl Node {
         check_name(ring.newest(), id, &config)?;
         let reservation = Reservation::read(&config)?;
         let is_founder = !has_data && ring.newest().index_of(id).is_some();
+        if has_data && config.join.found {
+            tracing::warn!(target: LOG, "this node has a ring; remove --found, or it founds another if it loses its disk");
+        }
         if has_data {
             joining::check_ring(&config, tls.as_deref(), ring.newest(), id)?;
             compact(&store, &config, stop)?;
@@ -213,6 +216,10 @@ fn found(
     tls: Option<&Arc<Tls>>,
     stop: &StartCancellation,
 ) -> Result<(NodeId, Option<Vec<u8>>), ServeError> {
+    let knows_ring = config.join.found || !config.join.through.is_empty() || !config.cluster.members.is_empty();
+    if config.is_on_network() && !knows_ring {
+        return Err(ServeError::NoRing(config.data.clone()));
+    }
     let me = match Reservation::read(config)?.filter(|_| !config.join.through.is_empty()) {
         Some(reservation) => NodeId(reservation.id),
         None => new_id(config).map_err(ServeError::System)?,

@@ -11,12 +11,13 @@ use std::{
 };
 
 use dynamo::{
+    access::ANONYMOUS,
     layout::{Layout, MemberState, NodeIndex},
     operation::Failure,
 };
 use schema::convert::TraceContext;
 use server::{
-    access::{delegated_token, forwarded_for},
+    access::{delegated_token, forwarded_for, secret_token},
     config::Config,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
     process::traces::TraceSpan,
@@ -187,6 +188,19 @@ impl NodeView {
     /// Whether the cluster has no users, so that authentication is off.
     pub fn is_open(&self) -> bool {
         self.parts.access.is_open()
+    }
+
+    /// Whether the cluster has the user `anonymous`, whose rights need no credentials.
+    pub fn has_anonymous_user(&self) -> bool {
+        self.parts.access.snapshot().table.user(ANONYMOUS).is_some()
+    }
+
+    /// The token with which this node acts for a caller while there are no users. Fails if it does not serve that caller.
+    pub fn token_without_users(&self, caller: IpAddr) -> Result<String, Failure> {
+        self.parts.access.check_trusted(caller)?;
+        // Without TLS, nodes are on loopback or insecure, and need no proof.
+        let token = secret_token(&self.parts.membership.secrets.known().current);
+        Ok(token.filter(|_| self.config().tls.is_on()).unwrap_or_default())
     }
 
     /// Rejects an unknown token.

@@ -176,6 +176,7 @@ impl WaitingNode {
         Candidate {
             founder: Founder { id: self.id.0, name, address: self.config.own_address(), zone, weight },
             through: self.config.join.through.clone(),
+            needs_users: self.config.needs_users(),
             cluster: ClusterOptions {
                 name: cluster.name.clone(),
                 replicas: cluster.replicas,

@@ -30,6 +30,20 @@ pub(super) fn addresses(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
+/// An array of host names, or a comma-separated string.
+pub(super) fn host_names(value: &Value) -> Result<Vec<String>, String> {
+    let names = match value {
+        Value::Array(list) => list.iter().map(text).collect::<Result<Vec<_>, _>>()?.join(","),
+        Value::String(list) => list.clone(),
+        _ => return Err("expected a list of quoted host names".into()),
+    };
+    let parse = |name: &str| match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+        true => Ok(name.to_ascii_lowercase()),
+        false => Err(format!("expected a host name without a scheme, port or wildcard, not {name:?}")),
+    };
+    names.split(',').map(str::trim).filter(|name| !name.is_empty()).map(parse).collect()
+}
+
 pub(super) fn path(value: &Value) -> Result<std::path::PathBuf, String> {
     text(value).map(Into::into)
 }

@@ -122,9 +122,11 @@ fn security(node: &NodeParts) -> Vec<CodedWarning> {
             "reachable from other hosts without TLS{users}; use it only on a trusted network, or require TLS"
         )));
     } else if is_reachable && is_open {
-        warnings.push(Code::NoUsers.warning(
-            "the cluster has no users, so anyone who can reach it has full access; add users with quorate auth add",
-        ));
+        let effect =
+            if node.config.insecure { "anyone who can reach it has full access" } else { "it refuses remote clients" };
+        warnings.push(
+            Code::NoUsers.warning(format!("the cluster has no users, so {effect}; add users with quorate auth add")),
+        );
     }
     if let Some(tls) = tls {
         warnings.extend(certificates::warnings(tls));
