@@ -18,9 +18,9 @@ image:
 clusterSecret: ""
 # A Secret with ca.crt, tls.crt and tls.key. Required unless `insecure` is true.
 tlsSecret: ""
-# Run without TLS, on a trusted network.
+# Trust the network: run without TLS, and give everyone full access until the cluster has users.
 insecure: false
-# A Secret whose key `token` holds an operator's token, for the chart's jobs. Create it when you add the first user.
+# A Secret whose key `token` holds an operator's token, for the chart's jobs. Create it when you add that operator.
 # Defaults to NAME-operator, where NAME is the name of the StatefulSet.
 operatorSecret: ""
 
@@ -89,8 +89,10 @@ redis:
   databases: []
   replicas: 2
   scripts: true
-  # A Secret with tls.crt and tls.key, to require TLS from callers.
+  # A Secret with tls.crt and tls.key, for TLS with callers. Required unless `insecure` is true, here or at the top level.
   tlsSecret: ""
+  # Accept callers without TLS, who then send their tokens in plaintext.
+  insecure: false
   resources:
     requests: { cpu: 250m, memory: 256Mi }
 
@@ -99,7 +101,7 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
-  # A Secret whose key `token` holds a user's token. Required once the cluster has users.
+  # A Secret whose key `token` holds a user's token. Required unless the cluster is `insecure` and has no users.
   tokenSecret: ""
 
 clusterDomain: cluster.local

@@ -26,7 +26,8 @@ class Release:
         self.folder.mkdir()
         self.kubectl("create", "namespace", self.namespace)
         self.kubectl("label", "namespace", self.namespace, "pod-security.kubernetes.io/enforce=restricted")
-        self.add_secret("cluster", {"secret": secrets.token_hex(32) + "\n"})
+        (self.folder / "secret").write_text(secrets.token_hex(32) + "\n")
+        self.add_secret("cluster", {"secret": (self.folder / "secret").read_text()})
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
         return self.kubernetes.run("kubectl", self.scope, *arguments, stdin=stdin)
@@ -36,7 +37,8 @@ class Release:
         self.kubernetes.run("helm", self.scope, *arguments, "--wait", "--wait-for-jobs", TIMEOUT)
 
     def quorate(self, *arguments: str) -> str:
-        return self.kubernetes.run(binary(), *arguments, f"--endpoints={self.url}", "--timeout=30s")
+        secret = f"--secret-file={self.folder / 'secret'}"
+        return self.kubernetes.run(binary(), *arguments, f"--endpoints={self.url}", secret, "--timeout=30s")
 
     def exec(self, *arguments: str) -> str:
         return self.kubectl("exec", "quorate-0", "--", "quorate", *arguments, "--timeout=30s")

@@ -50,6 +50,8 @@ def test_the_chart_passes_lint(helm: Helm, values: str) -> None:
         ("backup.enabled=true,backup.s3Url=s3://a,backup.claimName=b", "exactly one of"),
         ("backup.s3Url=/backups", "/backup/s3Url"),
         ("backup.keep=0", "/backup/keep"),
+        ("insecure=false,tlsSecret=tls,redis.databases[0]=0=sessions", "set redis.tlsSecret"),
+        ("insecure=false,tlsSecret=tls,serviceMonitor.enabled=true", "set serviceMonitor.tokenSecret"),
     ],
 )
 def test_bad_values_are_refused_by_name(helm: Helm, values: str, message: str) -> None:
@@ -76,6 +78,12 @@ def test_the_redis_proxy_gets_none_of_the_nodes_secrets(helm: Helm) -> None:
     rendered = helm.render("redis", "--set=redis.databases[0]=0=sessions")
     assert "--database=0=sessions" in rendered
     assert "secret" not in rendered.replace("nodes' secrets", "").lower()
+
+
+@pytest.mark.parametrize("template", ["statefulset", "init-job", "scale-down-job", "backup-cronjob", "redis"])
+def test_nothing_is_insecure_unless_the_values_say_so(helm: Helm, template: str) -> None:
+    assert "insecure" not in helm.render(template, EVERYTHING, "--set=insecure=false")
+    assert "?insecure=true" in helm.render(template, EVERYTHING, "--set=tlsSecret=")
 
 
 def test_an_unquoted_off_is_accepted(helm: Helm) -> None:

@@ -14,6 +14,8 @@ import pytest
 from containers import Container, bind, tmpfs
 from support import ROOT, clean_environment, conda_tool, only, require, run, until
 
+TOKEN = "root." + "0123456789abcdef" * 2
+
 
 @dataclass(frozen=True)
 class Image:
@@ -56,7 +58,7 @@ def container(image: Image, service: dict[str, Any], directory: Path) -> Contain
 
 def compose(secret: str, code: int = 0) -> subprocess.CompletedProcess[str]:
     command = ["--file", str(ROOT / "deploy/compose.yaml"), "config", "--format", "json"]
-    environment = clean_environment() | {"QUORATE_CLUSTER_SECRET": secret}
+    environment = clean_environment() | {"QUORATE_CLUSTER_SECRET": secret, "QUORATE_TOKEN": TOKEN}
     return run(conda_tool("docker-compose", "5.5.1"), *command, env=environment, code=code)
 
 
@@ -97,7 +99,7 @@ class Stack:
         run("ip", "-n", namespace, "link", "set", "lo", "up")
         return namespace
 
-    def up(self, addresses: list[str]) -> None:
+    def up(self, addresses: list[str], *, is_new: bool = False) -> None:
         assigned = dict(zip(self.nodes, addresses, strict=True))
         proxy = "defaults\n mode tcp\n maxconn 64\n timeout connect 5s\n timeout client 5m\n timeout server 5m\n"
         for name, address in assigned.items():
@@ -116,6 +118,8 @@ class Stack:
             hosts += f"{assigned[name]} {name}\n"
             (self._directory / "hosts").write_text(hosts)
             node.start()
+        if is_new:
+            self.nodes["n1"].execute("quorate", "init", "--operator-from-token")
         until("all nodes are healthy", lambda: all(map(self.is_healthy, self.nodes)))
 
     def _stop_proxy(self) -> None:
@@ -160,13 +164,14 @@ def test_the_image_is_minimal_and_needs_tls_or_consent(image: Image, services: d
 
 def test_the_compose_cluster_serves_the_host_and_survives_restarts(stack: Stack, prefix: Path) -> None:
     def quorate(*arguments: str) -> str:
-        endpoints = "127.0.0.1:7601,127.0.0.1:7602,127.0.0.1:7603"
+        endpoints = f"quorate://{TOKEN}@127.0.0.1:7601,127.0.0.1:7602,127.0.0.1:7603"
         return stack.on_host(prefix / "bin/quorate", *arguments, "--endpoints", endpoints, "--timeout", "30s").strip()
 
-    stack.up(["10.0.0.2", "10.0.0.3", "10.0.0.4"])
+    stack.up(["10.0.0.2", "10.0.0.3", "10.0.0.4"], is_new=True)
     quorate("kv", "put", "greeting", "hello", "--level", "all")
     assert stack.nodes["n2"].execute("quorate", "kv", "get", "greeting", "--timeout", "30s").stdout.strip() == "hello"
     stack.on_host("curl", "--fail", "--silent", "http://127.0.0.1:7681/health/ready")
+    assert "unauthenticated" in stack.on_host("curl", "--silent", "http://127.0.0.1:7681/v1/status")
 
     stack.nodes["n1"].stop("KILL")
     assert stack.is_healthy("n2")

@@ -20,6 +20,11 @@
 {{- end }}
 {{- end }}
 
+{{/* The URL of comma-separated addresses. Without TLS, it lets clients send tokens. Takes (list $ ADDRESSES). */}}
+{{- define "quorate.url" -}}
+{{ printf (ternary "quorate://%s?insecure=true" "quorates://%s" (empty (first .).Values.tlsSecret)) (last .) }}
+{{- end }}
+
 {{- define "quorate.operatorSecret" -}}
 {{ .Values.operatorSecret | default (printf "%s-operator" (include "quorate.name" .)) }}
 {{- end }}

@@ -61,6 +61,7 @@ spec:
                 - { name: QUORATE_RETENTION_AGE, value: {{ quote . }} }
                 {{- end }}
               {{- include "quorate.backupContainer" . | nindent 14 }}
+                - { name: cluster, mountPath: /etc/quorate/cluster, readOnly: true }
           containers:
             - name: prune
               args:
@@ -71,9 +72,7 @@ spec:
                 {{- end }}
               {{- include "quorate.backupContainer" . | nindent 14 }}
           volumes:
-            {{- if .Values.tlsSecret }}
-            {{- include "quorate.caVolume" . | nindent 12 }}
-            {{- end }}
+            {{- include "quorate.jobVolumes" . | nindent 12 }}
             {{- with $backup.keySecret }}
             - name: key
               secret: { secretName: {{ quote . }}, defaultMode: 0440 }

@@ -18,9 +18,9 @@ spec:
       restartPolicy: Never
       initContainers:
         - name: init
-          args: [init, --nodes={{ .Values.replicas }}, --wait=1h, --secret-file=/etc/quorate/cluster/secret]
+          # An operator's token would end up in the job's log.
+          args: [init, --nodes={{ .Values.replicas }}, --wait=1h, --no-operator, --secret-file=/etc/quorate/cluster/secret]
           {{- include "quorate.adminContainer" . | nindent 10 }}
-            - { name: cluster, mountPath: /etc/quorate/cluster, readOnly: true }
         {{- include "quorate.autopilotContainer" . | nindent 8 }}
       containers:
         # A node that has left stays out of the ring until it is asked back.
@@ -34,8 +34,4 @@ spec:
             {{- end }}
           {{- include "quorate.adminContainer" . | nindent 10 }}
       volumes:
-        - name: cluster
-          secret: { secretName: {{ quote .Values.clusterSecret }}, defaultMode: 0440 }
-        {{- if .Values.tlsSecret }}
-        {{- include "quorate.caVolume" . | nindent 8 }}
-        {{- end }}
+        {{- include "quorate.jobVolumes" . | nindent 8 }}

@@ -42,7 +42,7 @@ spec:
             - redis
             - --listen=0.0.0.0:6379
             - --http-listen=0.0.0.0:9121
-            - --endpoints={{ include "quorate.addresses" (list . .Values.replicationFactor) }}
+            - --endpoints={{ include "quorate.url" (list . (include "quorate.addresses" (list . .Values.replicationFactor))) }}
             {{- range $redis.databases }}
             - {{ printf "--database=%s" . | quote }}
             {{- end }}
@@ -51,6 +51,9 @@ spec:
             {{- end }}
             {{- if .Values.tlsSecret }}
             - --tls-ca=/etc/quorate/tls/ca.crt
+            {{- end }}
+            {{- if or $redis.insecure .Values.insecure }}
+            - --insecure
             {{- end }}
             {{- if $redis.tlsSecret }}
             - --listen-certificate=/etc/quorate/redis/tls.crt

@@ -28,9 +28,12 @@ spec:
         {{- include "quorate.autopilotContainer" . | nindent 8 }}
       containers:
         - name: leave
-          args: [node, leave, --all-except=$(QUORATE_ENDPOINTS), --wait, --timeout=30s]
+          args:
+            - node
+            - leave
+            - --all-except={{ include "quorate.addresses" (list . .Values.replicas) }}
+            - --wait
+            - --timeout=30s
           {{- include "quorate.adminContainer" . | nindent 10 }}
-      {{- if .Values.tlsSecret }}
       volumes:
-        {{- include "quorate.caVolume" . | nindent 8 }}
-      {{- end }}
+        {{- include "quorate.jobVolumes" . | nindent 8 }}

@@ -76,7 +76,6 @@ spec:
             # Pod IP addresses are reused, so a node may reach a node of another release.
             - --set=cluster.name={{ printf "%s.%s" (include "quorate.name" .) .Release.Namespace | trunc 64 }}
             - --set=cluster.replicas={{ .Values.replicationFactor }}
-            - --set=cluster.secret_file=/etc/quorate/cluster/secret
             {{- if .Values.tlsSecret }}
             # Not variables, or commands run with `kubectl exec` would present the node's certificate as their own.
             - --set=tls.certificate=/etc/quorate/tls/tls.crt
@@ -98,6 +97,10 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
             - name: QUORATE_ENDPOINTS
               value: $(QUORATE_NAME).{{ include "quorate.nodeDomain" . }}:7601
+            # Commands run with `kubectl exec` use these too.
+            - name: QUORATE_URL
+              value: {{ include "quorate.url" (list . "$(QUORATE_ENDPOINTS)") }}
+            - { name: QUORATE_CLUSTER_SECRET_FILE, value: /etc/quorate/cluster/secret }
             {{- if .Values.tlsSecret }}
             - { name: QUORATE_TLS_CA, value: /etc/quorate/tls/ca.crt }
             {{- end }}

@@ -10,6 +10,12 @@
 {{- if not (or .Values.tlsSecret .Values.insecure) }}
   {{- fail "set tlsSecret to the name of a Secret with ca.crt, tls.crt and tls.key, or set insecure=true on a trusted network" }}
 {{- end }}
+{{- if and (.Values.redis).databases (not (or .Values.redis.tlsSecret .Values.redis.insecure .Values.insecure)) }}
+  {{- fail "set redis.tlsSecret to the name of a Secret with tls.crt and tls.key, or set redis.insecure=true on a trusted network" }}
+{{- end }}
+{{- if and .Values.serviceMonitor.enabled (not (or .Values.serviceMonitor.tokenSecret .Values.insecure)) }}
+  {{- fail "set serviceMonitor.tokenSecret to the name of a Secret with a user's token, because nodes refuse scrapes without one" }}
+{{- end }}
 {{- range $key, $minimum := dict "replicationFactor" .Values.replicationFactor "autopilot.minNodes" .Values.autopilot.minNodes }}
   {{- if lt (int $.Values.replicas) (int $minimum) }}
     {{- fail (printf "replicas (%v) must be at least %s (%v)" $.Values.replicas $key $minimum) }}
