@@ -22,7 +22,7 @@ use reports::{autopilot::AutopilotAction, names::list};
 use schema::{convert::decode_json_reply, node_capnp::node};
 use server::{config::Secret, peer::connecting::CloseOnDrop};
 use tokio::time::{sleep, timeout};
-use wire::Tls;
+use wire::{Resolver, Tls};
 
 use self::messages::{Candidate, Reply, Request, malformed};
 
@@ -196,7 +196,9 @@ impl Init {
             let json = decode_json_reply(response.get().and_then(|results| results.get_reply()).map_err(unavailable)?)?;
             serde_json::from_slice(&json).map_err(malformed)
         };
-        timeout(CALL_TIMEOUT, exchange).await.map_err(|_| unavailable("timed out"))?
+        Resolver::global().prefetch([address]).await;
+        let timed_out = || Resolver::global().problem([address]).unwrap_or_else(|| "timed out".to_owned());
+        timeout(CALL_TIMEOUT, exchange).await.map_err(|_| unavailable(timed_out()))?
     }
 }
 

@@ -1,7 +1,7 @@
 //! Accepts HTTP connections and distributes them to the node's worker threads. A worker serves its connection, with TLS
 //! if the node has it, until the connection closes or the node stops.
 
-use std::{cell::Cell, convert::Infallible, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
 use axum::{Router, http::Request};
 use hyper::{body::Incoming, rt::Executor, service::service_fn};
@@ -112,16 +112,8 @@ async fn serve(
     let origin = Arc::new(Origin::new(address, user, lacks_tls));
     let caller = worker.caller(SOFTWARE, address, is_encrypted, certificate);
     let ((socket, state), memory) = (LingeringSocket::new(socket, arrivals), ConnectionMemory::new(&gateway.memory));
-    let connection = Rc::new(Connection {
-        gateway,
-        router,
-        origin,
-        caller,
-        memory,
-        socket: state,
-        worker: worker.clone(),
-        date_age: Cell::default(),
-    });
+    let connection =
+        Rc::new(Connection { gateway, router, origin, caller, memory, socket: state, worker: worker.clone() });
     let served = Rc::clone(&connection);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if !request.method().is_safe() {

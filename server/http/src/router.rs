@@ -1,7 +1,7 @@
 //! The routing table of the HTTP interface, and the browser protections that apply to every route: cross-site requests
 //! can't change anything (CSRF), and stored values are never rendered as web pages (XSS).
 
-use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc};
 
 use axum::{
     Extension, Router,
@@ -160,8 +160,6 @@ pub(super) struct Connection {
     pub(super) memory: ConnectionMemory,
     pub(super) socket: SocketState,
     pub(super) worker: WorkerHandle,
-    /// How old the `Date` of the last write was.
-    pub(super) date_age: Cell<Duration>,
 }
 
 impl Connection {

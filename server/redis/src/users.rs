@@ -134,6 +134,8 @@ impl Users {
             Client::builder().parsed_url(without_credentials(&config.url)).timeout(config.timeout).name(CLIENT_NAME);
         let client = if token.is_empty() { builder } else { builder.token(token) }.connect().await;
         let client = client.map_err(|failed| match failed.code() {
+            // The client has not sent the token, and does not quote it.
+            "unauthenticated" if failed.message().contains("insecure=true") => failed.into(),
             // Hide the original error: a message about a malformed token might quote it.
             "unauthenticated" | "invalid_request" if !token.is_empty() => {
                 error("WRONGPASS invalid username-password pair: the password must be a Quorate token")
@@ -209,6 +211,7 @@ fn without_credentials(own: &Url) -> Url {
     let mut url = Url::default();
     (url.endpoints, url.requires_tls, url.zone) = (own.endpoints.clone(), own.requires_tls, own.zone.clone());
     (url.tls_ca, url.tls_server_name) = (own.tls_ca.clone(), own.tls_server_name.clone());
+    url.insecure = own.insecure;
     (url.attempt_timeout, url.connect_timeout) = (own.attempt_timeout, own.connect_timeout);
     (url.idle_timeout, url.max_nodes, url.level) = (own.idle_timeout, own.max_nodes, own.level);
     url

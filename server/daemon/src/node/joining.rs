@@ -29,7 +29,7 @@ use tokio::{
     runtime,
     time::{sleep, timeout},
 };
-use wire::Tls;
+use wire::{Resolver, Tls};
 
 use super::{ServeError, StartCancellation, waiting::WaitingNode};
 use crate::identity::naming;
@@ -180,6 +180,8 @@ async fn ask_all(
     waiting: &WaitingNode,
     limit: Duration,
 ) -> Result<Layout, JoinError> {
+    // A slow lookup must not count as a seed without a ring.
+    Resolver::global().prefetch(seeds(config)).await;
     let mut asked: FuturesUnordered<_> = seeds(config)
         .map(|address| async move { (address, timeout(limit, ask(config, tls, me, address)).await) })
         .collect();
@@ -191,7 +193,8 @@ async fn ask_all(
         if matches!(answer, Ok(Ok(_))) {
             waiting.note_ring_at(address);
         }
-        match answer.unwrap_or_else(|_| Err(JoinError::Transient("timed out".to_owned()))) {
+        let timed_out = || Resolver::global().problem([address]).unwrap_or_else(|| "timed out".to_owned());
+        match answer.unwrap_or_else(|_| Err(JoinError::Transient(timed_out()))) {
             Ok(layout) => match &newest {
                 Some((other, before)) if before.cluster != layout.cluster => {
                     return Err(JoinError::Ambiguous(format!(

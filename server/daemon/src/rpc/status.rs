@@ -57,9 +57,7 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
         counters,
     }
     .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)))
-    .with_unconfirmed(control::ring::unconfirmed::buckets(
-        &control::ClusterState::state(&*node.membership).settings.get(),
-    ));
+    .with_unconfirmed(control::ring::unconfirmed::buckets(&node.membership.settings()));
     encode_status(wire.reborrow(), &status);
     encode_warnings(wire, &warnings);
 }

@@ -284,6 +284,14 @@ fn unreachable(peer: &PeerView<'_>) -> Option<CodedWarning> {
     if peer.member.state == MemberState::Lost || peer.has_departed {
         return None;
     }
+    if peer.health == PeerHealth::Down
+        && let Some(problem) = wire::Resolver::global().problem(&peer.member.addresses)
+    {
+        let name = &peer.member.name;
+        return Some(
+            Code::PeerUnreachable.warning_about(name, format!("node {name} can't be reached from here: {problem}")),
+        );
+    }
     let (state, next) = match peer.health {
         PeerHealth::Down => ("is down", "start it, or check the network between them"),
         PeerHealth::Suspect => ("does not answer in time", "check its load and the network between them"),
