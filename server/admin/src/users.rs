@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use dynamo::access::{ALL_USERS, AccessError};
+use dynamo::access::{ALL_USERS, AccessError, User};
 use serde_json::{Value, json};
 
 use crate::{
@@ -57,7 +57,7 @@ pub async fn token_only(connection: &ClusterConnection, user: &str, wanted: Opti
     Ok(names.iter().any(|name| name == user))
 }
 
-/// Checks a change for mistyped names, which must neither create a user nor appear to remove a token.
+/// Checks a change for mistyped names, which must neither create a user nor appear to remove a token or a right.
 pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_new: bool) -> Result<(), AdminError> {
     let (name, users) = (&change.name, ask(connection, UsersRequest::List).await?.users);
     let known = users.iter().find(|user| user.name == *name);
@@ -68,9 +68,32 @@ pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_
         // Nodes refuse this too, except those of earlier releases.
         (Some(_), _) if change.is_removal && users.len() == 1 => AccessError::LastUser.to_string(),
         (Some(_), Some(token)) => format!("user {name} has no token {token}"),
-        _ => return Ok(()),
+        _ => match known.and_then(|user| futile_revocation(user, change)) {
+            Some(problem) => problem,
+            None => return Ok(()),
+        },
     };
     Err(AdminError::new(ErrorKind::Refused, format!("{problem}; nothing was changed")).next("quorate auth list"))
+}
+
+/// Describes a revocation that would take no access away. Rights that the same change grants are deliberate.
+fn futile_revocation(user: &UserEntry, change: &UserChange) -> Option<String> {
+    let kept = || user.rights.iter().filter(|right| !change.revoke.contains(right) && !change.grant.contains(right));
+    let (name, text) = (&user.name, |right: &Right| format!("`{} {}`", word(right.role), right.buckets));
+    change.revoke.iter().find_map(|revoked| {
+        let covers = |right: &&Right| {
+            User { rights: vec![(*right).clone()], ..User::default() }.may(revoked.role, &revoked.buckets)
+        };
+        match kept().find(covers) {
+            Some(wider) => Some(format!(
+                "user {name} would keep {} through {}, so revoke that instead or as well",
+                text(revoked),
+                text(wider)
+            )),
+            None if user.rights.contains(revoked) => None,
+            None => Some(format!("user {name} has no permission {}", text(revoked))),
+        }
+    })
 }
 
 /// Generates a token, and the entry that the cluster stores for it. If it expires, connect first, so that the expiry is

@@ -4,7 +4,10 @@ mod recover;
 
 use std::time::Duration;
 
-use admin::users::{self, check_name, new_token, user_as_json, word};
+use admin::{
+    limits::LimitChange,
+    users::{self, check_name, new_token, user_as_json, word},
+};
 use clap::{Args, Subcommand};
 use dynamo::access::BACKUPS;
 use serde_json::json;
@@ -23,7 +26,7 @@ pub enum Auth {
     Add(Add),
     /// Grant permissions to a user.
     Grant(Change),
-    /// Revoke permissions from a user.
+    /// Revoke permissions from a user, exactly as `quorate auth list` shows them.
     Revoke(Change),
     Token(NewToken),
     RemoveToken(RemoveToken),
@@ -169,13 +172,13 @@ pub struct Method {
 /// Set a user's rate limits and the storage quota of the buckets it owns, per node.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Any limit you omit is removed. A client that exceeds a rate limit gets the error `overloaded` \
+    after_help = "Limits you omit are unchanged. A client that exceeds a rate limit gets the error `overloaded` \
         and backs off for the time that the node specifies.
 
 Examples:
   quorate auth limit importer --operations 5000 --bytes 10MB
   quorate auth limit shop --stored 100GB
-  quorate auth limit importer"
+  quorate auth limit importer --operations 0"
 )]
 pub struct Limit {
     /// User name.
@@ -192,16 +195,16 @@ pub struct Limit {
 #[derive(Clone, Debug, Args)]
 pub struct LimitArguments {
     /// Operations per second on each node; 0 means unlimited.
-    #[arg(long, value_name = "COUNT", default_value_t = 0)]
-    operations: u32,
+    #[arg(long, value_name = "COUNT")]
+    operations: Option<u32>,
 
     /// Bytes read and written per second on each node, such as 10MB; 0 means unlimited.
-    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = arguments::size)]
-    bytes: u64,
+    #[arg(long, value_name = "SIZE", value_parser = arguments::size)]
+    bytes: Option<u64>,
 
     /// Bytes stored on each node, including tombstones, such as 100GB; 0 means unlimited.
-    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = arguments::size)]
-    stored: u64,
+    #[arg(long, value_name = "SIZE", value_parser = arguments::size)]
+    stored: Option<u64>,
 }
 
 /// Delete a user, unless it is the last one. Its connections are refused from then on.
@@ -244,8 +247,8 @@ impl Rights {
 }
 
 impl LimitArguments {
-    pub fn limits(&self) -> Limits {
-        Limits { operations: self.operations, bytes: self.bytes, stored_bytes: self.stored }
+    pub fn change(&self) -> LimitChange {
+        LimitChange { operations: self.operations, bytes: self.bytes, stored_bytes: self.stored }
     }
 }
 
@@ -267,7 +270,12 @@ impl Auth {
                 (cluster, UserChange { grant: rights.into_vec(), ..of(name) }, None)
             }
             Self::Revoke(Change { name, rights, cluster }) => {
-                (cluster, UserChange { revoke: rights.into_vec(), ..of(name) }, None)
+                let revoke = rights.into_vec();
+                if revoke.is_empty() {
+                    return Err(CommandError::usage("no permission was given; nothing was changed")
+                        .next(format!("name the permissions, or run `quorate auth remove {name}`")));
+                }
+                (cluster, UserChange { revoke, ..of(name) }, None)
             }
             Self::Token(NewToken { name, expires, cluster }) => {
                 let (token, hash) = client::with_connection(&cluster, async |_| Ok(new_token(&name, expires)?))?;
@@ -277,7 +285,11 @@ impl Auth {
                 (cluster, UserChange { remove_tokens: vec![token.to_lowercase()], ..of(name) }, None)
             }
             Self::Limit(Limit { name, limits, cluster }) => {
-                (cluster, UserChange { limits: Some(limits.limits()), ..of(name) }, None)
+                let change = limits.change();
+                let limits = client::with_connection(&cluster, async |connection| {
+                    Ok(change.for_user(connection, &name).await?)
+                })?;
+                (cluster, UserChange { limits: Some(limits), ..of(name) }, None)
             }
             Self::Remove(Remove { name, cluster }) => (cluster, UserChange { is_removal: true, ..of(name) }, None),
         };
@@ -298,7 +310,7 @@ impl Auth {
 }
 
 /// Changes or lists users at any node.
-pub fn ask(cluster: &Cluster, request: UsersRequest) -> Result<Users, CommandError> {
+fn ask(cluster: &Cluster, request: UsersRequest) -> Result<Users, CommandError> {
     client::with_connection(cluster, async |connection| Ok(users::ask(connection, request).await?))
 }
 

@@ -20,8 +20,8 @@ use self::{
 };
 use super::{
     arguments::{self, Cluster},
-    auth::{LimitArguments, ask, limits_text},
-    client::{self, ClusterConnection, Limits, UsersRequest},
+    auth::{LimitArguments, limits_text},
+    client::{self, ClusterConnection, Limits},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
     progress::{Progress, Unit},
@@ -66,13 +66,13 @@ pub struct Describe {
 /// Set a bucket's rate limits and storage quota, per node and across all clients.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Any limit you omit is removed. A bucket that reaches its storage limit rejects new values, but \
+    after_help = "Limits you omit are unchanged. A bucket that reaches its storage limit rejects new values, but \
         reads and deletes still work. The bucket's own quota stays, and applies if it is lower; change it with \
         `quorate bucket set --max-bytes`. Eviction ends if no quota remains.
 
 Examples:
   quorate bucket limit logs --operations 2000 --bytes 5MB --stored 100GB
-  quorate bucket limit logs"
+  quorate bucket limit logs --operations 0"
 )]
 pub struct Limit {
     /// Bucket name.
@@ -92,10 +92,11 @@ impl Bucket {
             Self::List(List { cluster }) => show(&cluster, None),
             Self::Describe(Describe { name, cluster }) => show(&cluster, Some(&name)),
             Self::Limit(Limit { name, limits, cluster }) => {
-                let asked = limits.limits();
-                let known = ask(&cluster, UsersRequest::Bucket { bucket: name.clone(), limits: asked })?.buckets;
-                let limits = known.into_iter().find(|(bucket, _)| *bucket == name).map_or(asked, |(_, limits)| limits);
-                if limits.stored_bytes != asked.stored_bytes {
+                let change = limits.change();
+                let limits = client::with_connection(&cluster, async |connection| {
+                    Ok(change.limit_bucket(connection, &name).await?)
+                })?;
+                if change.stored_bytes.is_some_and(|asked| asked != limits.stored_bytes) {
                     eprintln!(
                         "warning: the bucket's own quota applies; change it with `quorate bucket set {name} --max-bytes \
                          SIZE`, or remove it with `--max-bytes 0 --when-full reject`"

@@ -21,7 +21,7 @@ use super::{old_clients, show_on, storage_text};
 use crate::{
     arguments::{self, Cluster},
     auth::LimitArguments,
-    client,
+    client::{self, Limits},
     exit::{CommandError, Exit},
     output::{self, Output},
     ring::PropertyArguments,
@@ -104,7 +104,8 @@ pub struct Set {
     #[command(flatten)]
     properties: PropertyArguments,
 
-    /// Confirm making the bucket strong, which can't be undone.
+    /// Confirm making the bucket strong, which can't be undone, or another change of the conflict rule in a bucket that
+    /// has keys, which hides or discards concurrent values.
     #[arg(long)]
     yes: bool,
 
@@ -154,7 +155,7 @@ impl OptionArguments {
 
 impl Create {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let (name, limits) = (&self.name, self.limits.limits());
+        let (name, limits) = (&self.name, self.limits.change().apply(Limits::default()));
         let properties = checked(self.properties.apply(BucketProperties::default()))?;
         client::with_connection(&self.cluster, async |connection| {
             check_absent(connection, name).await?;
@@ -187,6 +188,9 @@ impl Set {
         };
         let done = client::with_connection(&self.cluster, async |connection| {
             old_clients::warn(connection, &self.properties.apply(BucketProperties::default())).await;
+            if !self.yes {
+                self.properties.check_rule_change(connection, name).await?;
+            }
             Ok(set(connection, name, change, !self.properties.is_empty(), self.options.change()).await?)
         })?;
         if self.cluster.output == Output::Json {

@@ -246,7 +246,8 @@ pub(super) static FIELDS: &[Field] = fields! {
     /// Log client operations that take longer than this, with the disk and network latency of the nodes they
     /// waited for. 0 disables the slow log.
     log.slow_ms: milliseconds,
-    /// Per-bucket properties, which must be the same on all nodes. `level` is the default consistency level:
+    /// The properties that buckets get when the ring is founded. Afterward, use `quorate bucket set`: a node
+    /// refuses to start with an edit here that differs from the ring. `level` is the default consistency level:
     /// one, available (the default; fallbacks accept writes for owners that are down), quorum (a read sees
     /// every previously completed write) or all. `r` and `w` are the numbers of replicas that reads and
     /// writes wait for; 0 uses those of the level. A request can override these three. `conflict_rule` is

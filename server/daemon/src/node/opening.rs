@@ -21,7 +21,7 @@ use server::{
 use store::{CompactionScope, Store, StoreConfig};
 use wire::Tls;
 
-use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
+use super::{Node, ServeError, StartCancellation, bucket_settings, joining, waiting::Reservation};
 use crate::{
     background::{discovery::is_restart_confirmed, secrets},
     identity::{address::choose_own_address, naming::resolve_name},
@@ -70,6 +70,7 @@ impl Node {
         resolve_name(&mut config, ring.newest(), id);
         choose_own_address(&mut config, ring.newest().members.iter().find(|member| member.id == id));
         check_name(ring.newest(), id, &config)?;
+        bucket_settings::check(ring.newest(), &config)?;
         let reservation = Reservation::read(&config)?;
         let is_founder = !has_data && ring.newest().index_of(id).is_some();
         if has_data && config.join.found {
