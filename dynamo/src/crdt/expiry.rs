@@ -5,15 +5,12 @@
 //! expiry, or none, into its versions. So a state records when its expiry was set, and when it was last shortened.
 //! The records are marks of reserved lanes, which every release can store and join.
 
-use super::{Dot, Mark, State, update::Attempt};
+use super::{Dot, Mark, State, retention::TTL_LANES, update::Attempt};
 use crate::{
     bug::{self, Bug},
     ident::OpId,
     version::Version,
 };
-
-const TTL_LANES: [u64; 3] =
-    [u64::from_be_bytes(*b"\0ttlset\0"), u64::from_be_bytes(*b"\0ttlcut\0"), u64::from_be_bytes(*b"\0ttlend\0")];
 
 /// Its mark has the state's [`Expiry`]: the end as its sequence, or 0 if no TTL was set, and the clock as its tick.
 const SET_LANE: u64 = TTL_LANES[0];

@@ -31,6 +31,7 @@ pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Quer
     wire.set_with_values(query.detail == Detail::Values);
     wire.set_by_score(query.by_score);
     wire.set_skip(list_length(query.skip));
+    wire.set_with_dead(query.with_dead);
 }
 
 pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, Failure> {
@@ -43,7 +44,7 @@ pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, 
         reverse: wire.get_reverse(),
         by_score: wire.get_by_score(),
         skip: wire.get_skip() as usize,
-        with_dead: false,
+        with_dead: wire.get_with_dead(),
         detail: match (wire.get_with_results(), wire.get_with_values()) {
             (false, _) => Detail::Digest,
             (true, false) => Detail::Versions,
