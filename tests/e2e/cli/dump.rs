@@ -13,7 +13,7 @@ fn a_dump_without_a_majority_of_owners_fails_unless_a_lower_level_was_asked_for(
     cluster.kill(3);
     for options in [&[][..], &["--bucket", "default"]] {
         let ran = dump_once(&cluster, options).expect(6);
-        assert!(ran.err.contains("incomplete") && ran.err.contains("--level available"), "{ran:?}");
+        assert!(ran.err.contains("incomplete") && ran.err.contains("--level one"), "{ran:?}");
     }
     cluster.run(&["kv", "dump", "--level", "available"]).expect(0);
 

@@ -56,7 +56,7 @@ const STATE_SUFFIX: &str = ".dump-state";
 
 Without --level, a dump reads from a majority of the owners (or all of them, if a bucket writes to fewer than a \
         majority) and waits for pending hints to be delivered. If that takes longer than --wait-timeout, it fails \
-        with exit code 6. Use --level available to dump whatever is reachable.
+        with exit code 6. Use --level one to dump whatever is reachable.
 
 With --data, the command reads a stopped node's data directory instead of contacting the cluster. The output \
         includes writes that only that node has.
@@ -269,7 +269,7 @@ impl Dump {
     fn incomplete(&self, error: CommandError) -> CommandError {
         let advice = match (error.exit, self.replicas.level) {
             (Exit::Unavailable, None) => {
-                "; --level available dumps whatever is reachable, but may miss acknowledged writes"
+                "; --level one dumps whatever is reachable, but may miss acknowledged writes"
             }
             _ => "",
         };

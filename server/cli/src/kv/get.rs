@@ -148,7 +148,7 @@ const FLUSH_EVERY: u64 = 64;
 To continue a scan, pass the `cursor` of its last key to --after. A scan that stops at --limit prints that cursor.
 
 Without --level, a scan that would default to `available` uses `quorum` instead, and fails with exit code 6 if too \
-        many owners are down or waiting for hints. Use --level available to list whatever is reachable.
+        many owners are down or waiting for hints. Use --level one to list whatever is reachable.
 
 Examples:
   quorate kv scan --limit 20
