@@ -268,9 +268,7 @@ impl Dump {
 
     fn incomplete(&self, error: CommandError) -> CommandError {
         let advice = match (error.exit, self.replicas.level) {
-            (Exit::Unavailable, None) => {
-                "; --level one dumps whatever is reachable, but may miss acknowledged writes"
-            }
+            (Exit::Unavailable, None) => "; --level one dumps whatever is reachable, but may miss acknowledged writes",
             _ => "",
         };
         CommandError { message: format!("the dump is incomplete: {}{advice}", error.message), ..error }
