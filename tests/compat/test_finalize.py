@@ -41,7 +41,7 @@ def test_finalization_is_pending_until_every_member_takes_part(operator):
     assert operator.ask("upgrade", "finalize") == {"cluster_version": 5, "changed": True}
     assert operator.ask("upgrade", "finalise") == {"cluster_version": 5, "changed": False}
     operator.commit_ring()
-    assert [format_of(node) for node in nodes] == [7] * 4
+    assert [format_of(node) for node in nodes] == [8] * 4
     assert "upgrade" not in operator.run("status", "--summary")
     assert {'quorate_upgrade_state{state="complete"} 1.0', "quorate_cluster_version 5.0"} <= metrics(newcomer)
 
@@ -74,7 +74,7 @@ def test_a_node_that_is_killed_while_it_prepares_loses_nothing(operator, victim)
     if victim > 0:
         assert "upgrade: finalization is incomplete" in operator.run("status", "--summary")
     operator.run("upgrade", "finalize")
-    assert (operator.state(), [format_of(node) for node in nodes]) == (("complete", 4), [7] * 3)
+    assert (operator.state(), [format_of(node) for node in nodes]) == (("complete", 5), [8] * 3)
     operator.verify()
 
 
@@ -84,7 +84,7 @@ def test_a_member_that_is_gone_blocks_until_it_is_removed(operator):
     operator.run("ring", "stage", "force-remove", "n3")
     operator.commit_ring()
     operator.run("upgrade", "finalize")
-    assert operator.state() == ("complete", 4)
+    assert operator.state() == ("complete", 5)
     operator.verify()
 
 

@@ -35,7 +35,7 @@ def test_no_region_raises_its_version_until_all_are_prepared(world: Regions) -> 
 
     obstacle.rmdir()
     us.run("upgrade finalize")
-    assert [Operator(region.cluster).state() for region in (eu, us)] == [("complete", 4)] * 2
+    assert [Operator(region.cluster).state() for region in (eu, us)] == [("complete", 5)] * 2
     replicate(eu, us, "from eu")
     replicate(us, eu, "from us")
 

@@ -18,13 +18,12 @@ pytestmark = pytest.mark.long
 
 HERE = Path(__file__).parent
 RELEASES = Path(binary()).resolve().parents[1] / "releases"
-COMMITS = ("42c0db0", "c68df649", "bab6b04b", "5880542b")
-FIRST, SECOND, THIRD, FOURTH = (RELEASES / commit / "quorate" for commit in COMMITS)
+COMMITS = ("42c0db0", "c68df649", "bab6b04b", "5880542b", "560bcc03")
+FIRST, SECOND, THIRD, FOURTH, FIFTH = (RELEASES / commit / "quorate" for commit in COMMITS)
 
 # The releases that nodes can roll back to until finalization, with their cluster versions.
 OLDER_VERSIONS = [pytest.param(SECOND, 2, id="c68df649"), pytest.param(THIRD, 3, id="bab6b04b")]
-# An upgrade from this release has nothing to finalize, so nodes can roll back at any time.
-SAME_VERSION = pytest.param(FOURTH, 4, id="5880542b")
+VERSION_4 = [pytest.param(FOURTH, 4, id="5880542b"), pytest.param(FIFTH, 4, id="560bcc03")]
 FORMATS = {2: 5, 3: 6, 4: 7}
 NAMES = {2: "0.1.0 (c68df649)", 3: "0.2.0"}
 
@@ -60,7 +59,7 @@ class Application:
         return self.rounds()
 
 
-@pytest.mark.parametrize(("release", "version"), [*OLDER_VERSIONS, SAME_VERSION])
+@pytest.mark.parametrize(("release", "version"), [*OLDER_VERSIONS, *VERSION_4])
 def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(release, version):
     with Cluster(nodes=3, program=release) as cluster:
         operator = Operator(cluster)
@@ -74,7 +73,6 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(releas
         arguments = [cluster, token] + ["--data-types"] * (version >= 3) + ["--rankings"] * (version >= 4)
         applications = [Application("old", release, *arguments), Application("new", None, *arguments)]
         tokens = []
-        upgraded = "complete" if release == FOURTH else "pending"
 
         def roll(program, end, name):
             for node in cluster.nodes:
@@ -88,11 +86,11 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(releas
             assert [format_of(node) for node in cluster.nodes] == [FORMATS[version]] * 3
 
         try:
-            roll(None, upgraded, "forward")
+            roll(None, "pending", "forward")
             roll(release, "complete", "back")
-            roll(None, upgraded, "again")
+            roll(None, "pending", "again")
             operator.run("upgrade", "finalize")
-            assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("complete", 4), [7] * 3)
+            assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("complete", 5), [8] * 3)
             applications.append(Application("late", release, *arguments))
             for node in cluster.nodes:
                 operator.restart(node)
@@ -259,7 +257,7 @@ def test_an_old_node_blocks_finalization_and_is_refused_afterwards(release, vers
             node.wait_for_log("the cluster version has risen" if node is waiting else "serving")
         n3.wait()
         operator.commit_ring()
-        assert format_of(waiting) == 7
+        assert format_of(waiting) == 8
         operator.verify()
 
 
@@ -278,7 +276,7 @@ def test_an_old_node_in_any_region_blocks_finalization() -> None:
             wait_for_replication(eu)
             Operator(us.cluster).restart(node)
         eu.run("upgrade finalize")
-        assert Operator(us.cluster).state() == ("complete", 4)
+        assert Operator(us.cluster).state() == ("complete", 5)
         eu.db.counter("count").add(1)
         wait_for(lambda: [region.db.counter("count").get() for region in (eu, us)] == [7, 7])
 
@@ -291,7 +289,7 @@ def test_the_old_release_restores_a_backup_from_before_finalization(tmp_path: Pa
         source.run("backup", "create", before)
         source.run("upgrade", "finalize")
         source.run("backup", "create", after)
-        assert "needs cluster version 4" in target.run("backup", "restore", after, program=THIRD, code=None)
+        assert "needs cluster version 5" in target.run("backup", "restore", after, program=THIRD, code=None)
         target.run("backup", "restore", before, program=THIRD)
         assert target.run("kv", "get", "key 1") == "value 1"
 
@@ -316,8 +314,6 @@ def test_compression_feeds_and_backups_continue_through_an_upgrade_and_a_rollbac
                 assert "reset" not in {event.kind for event in events}
                 assert (key, expected[key]) in [(event.key, event.value) for event in events if event.kind == "put"]
                 operator.run("backup", "create", backup, program=program)
-            # It must not prevent the rollback.
-            operator.run("upgrade", "finalize")
     for program in (None, FOURTH):
         with Cluster(nodes=1, program=program) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
             Operator(cluster).run("backup", "restore", backup, program=program)
@@ -355,7 +351,7 @@ def test_a_replaced_node_of_the_old_release_hands_over_once_it_is_upgraded():
         n3.program = None
         n3.start()
         n3.wait_for_log("may be stopped")
-        assert format_of(n3) == 7
+        assert format_of(n3) == 8
         operator.verify()
 
 

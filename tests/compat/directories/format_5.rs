@@ -46,7 +46,7 @@ fn the_directories_open_whole_before_and_after_finalization() {
     released.stop();
     let released = released.serve();
     released.status();
-    check_upgrade(&released, "complete", 4, 7);
+    check_upgrade(&released, "complete", 5, 8);
     check_contents(&released, fact("shop_token"));
     assert!(lock(&released) > fencing_token);
     ask(&released, &put_with_old_context);
