@@ -171,7 +171,7 @@ describe('administration in the console', { timeout: 600_000 }, () => {
   it('shows the feed, the protection and the disk use of a bucket', async () => {
     const url = `${cluster.url('n2')}/v1/buckets/logs`;
     const configure = (data) => page.request.patch(url, { headers: { Authorization: `Bearer ${tokens.root}` }, data });
-    assert.ok((await configure({ feed: '2h', deletion_protection: true })).ok());
+    assert.ok((await configure({ feed: '2h', when_full: 'reject', deletion_protection: true })).ok());
     await open('buckets');
     await cell('logs', 'Feed', /^2 h/);
     await cell('logs', 'Protected', 'yes');
