@@ -127,13 +127,14 @@ def test_a_short_retention_is_confirmed_only_on_a_terminal(tmp_path):
     os.close(terminal)
 
 
-def test_backups_have_the_clusters_date_and_the_folders_access(tmp_path):
+@pytest.mark.parametrize(("root_mode", "folder_mode", "file_mode"), [(0o755, 0o700, 0o600), (0o2755, 0o2750, 0o640)])
+def test_backups_have_the_clusters_date_and_the_folders_access(tmp_path, root_mode, folder_mode, file_mode):
     clock, folder = FakeClock(tmp_path), tmp_path / "backups"
     clock.offset = 365 * 86_400
     folder.mkdir()
-    folder.chmod(0o755)
     if os.geteuid() == 0:
         os.chown(folder, 1, 2)
+    folder.chmod(root_mode)
     with Cluster(1) as cluster:
         command = Command(cluster, LD_PRELOAD=clock.library)
         command.fill(20)
@@ -146,7 +147,7 @@ def test_backups_have_the_clusters_date_and_the_folders_access(tmp_path):
         assert "in the future" in warnings_of(command, f"{restore} {time.strftime('%FT%TZ', tomorrow)}", folder)
     assert command("backup prune --keep-within 30d", folder)["removed"] == []
     for path in folder.rglob("*"):
-        found, mode = path.stat(), 0o750 if path.is_dir() else 0o640
+        found, mode = path.stat(), folder_mode if path.is_dir() else file_mode
         assert (stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid) == (mode, *folder.stat()[4:6])
 
 

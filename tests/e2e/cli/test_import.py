@@ -352,7 +352,8 @@ def test_prune_does_not_delete_most_of_a_bucket_unasked(kv, redis):
     keyboard, terminal = pty.openpty()
     for answer, code, keys in ((b"n\n", 2, 25), (b"y\n", 0, 1)):
         os.write(keyboard, answer)
-        assert subprocess.call(kv.command("load", redis.url, FORWARD, "--prune"), stdin=terminal, stderr=terminal) == code
+        prune = kv.command("load", redis.url, FORWARD, "--prune")
+        assert subprocess.call(prune, stdin=terminal, stderr=terminal) == code
         assert len(kv.content()) == keys
     os.close(keyboard)
     os.close(terminal)
