@@ -110,7 +110,9 @@ fn script(page: &str) -> String {
                 }
                 // The nodes need a moment until they serve.
                 None if line.starts_with("quorate auth add root") => {
-                    script += &format!("until_so 'quorate status --secret-file /etc/quorate/secret >/dev/null 2>&1'\n{line}\n");
+                    script += &format!(
+                        "until_so 'quorate status --secret-file /etc/quorate/secret >/dev/null 2>&1'\n{line}\n"
+                    );
                 }
                 None => script += &format!("{line}\n"),
             }
