@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -121,6 +122,14 @@ def test_eviction_spares_what_the_application_writes_later(url: str, db: quorate
         use_flask_sessions(url)
     db.drop_bucket(db.name)
     use_flask_sessions(url)
+
+
+def test_clear_deletes_the_entries_of_a_previous_serializer(url: str) -> None:
+    previous: Any = quorate.cachelib.Cache(url)
+    previous.serializer = SimpleNamespace(dumps=str.encode, loads=bytes.decode)
+    previous.set("page", "html")
+    quorate.cachelib.Cache(url).clear()
+    assert previous.get("page") is None
 
 
 def test_a_cache_adopts_the_entries_of_an_earlier_release(url: str, db: quorate.Client) -> None:

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use dynamo::{
     operation::{ErrorCode, Failure},
-    reap::{EntryFormat, Keyspace},
+    reap::{CLAIM_KEY, Claim, EntryFormat, Keyspace},
 };
 use futures_util::TryStreamExt;
 
@@ -31,11 +31,18 @@ pub(crate) async fn clear(bucket: &Bucket, keyspace: &Keyspace) -> Result<(), Er
             ),
         )));
     }
+    // The application may have changed its serializer, and the entries of the previous one are still under its keys.
+    let mut keyspaces = vec![keyspace.clone()];
+    if let Some(found) = bucket.get(CLAIM_KEY).await?
+        && let Claim::Cache(claimed) = Claim::decode(found.siblings().iter().map(|it| &it.value[..]))
+    {
+        keyspaces.extend(claimed.into_iter().filter(|it| it.format != EntryFormat::Text));
+    }
     let scan = bucket.scan().prefix(keyspace.prefix.clone());
     let scan = if keyspace.format == EntryFormat::Text { scan } else { scan.values() };
     let delete = async |Scanned { key, found, .. }| {
         let mut values = found.iter().flat_map(|found| found.siblings());
-        if values.all(|it| keyspace.holds(&key, &it.value, it.expires > 0)) {
+        if values.all(|it| keyspaces.iter().any(|one| one.holds(&key, &it.value, it.expires > 0))) {
             bucket.delete(key).await?;
         }
         Ok(())
