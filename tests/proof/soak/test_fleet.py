@@ -67,7 +67,7 @@ class BusyRegion(Region):
 
 def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced():
     with Regions() as world:
-        ring = start(world, Cluster(60 if IS_FULL else 21, zones=ZONES), version=4)
+        ring = start(world, Cluster(60 if IS_FULL else 21, zones=ZONES), version=5)
         history = world.enter_context(recording("fleet", [ring]))
         ring.run(f"autopilot set --min-nodes {len(ring.nodes)} --join-delay 2s")
         ring.run(f"settings set reap.lock_out_after {PERIOD_SECONDS}s --force")
