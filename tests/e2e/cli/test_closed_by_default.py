@@ -1,4 +1,4 @@
-"""Nodes and proxies on a network refuse strangers, and found no ring by accident. The network is a private namespace."""
+"""Nodes and proxies on a network refuse strangers, and found no ring by accident. Tests use a network namespace."""
 
 import json
 import shutil
