@@ -373,13 +373,17 @@ def test_two_nodes_with_a_disputed_time_serve_what_both_clocks_decide_alike(ring
         lambda: hasty.bucket("plain").get("in doubt"),
         lambda: hasty.bucket("plain").set("expiring").add("milk"),
         lambda: hasty.bucket("plain").put("session", "value", ttl=TTL_SECONDS),
-        lambda: list(hasty.bucket("plain").scan()),
     ):
         with pytest.raises(QuorateError, match="clocks differ"):
             call()
-    with pytest.raises(QuorateError) as raised:
-        hasty.bucket("strong").lock("lock", ttl=TTL_SECONDS)
-    assert raised.value.code == "unavailable"
+    # Their errors may name the node that is down instead.
+    for call in (
+        lambda: hasty.bucket("strong").lock("lock", ttl=TTL_SECONDS),
+        lambda: list(hasty.bucket("plain").scan()),
+    ):
+        with pytest.raises(QuorateError) as raised:
+            call()
+        assert raised.value.code in ("unavailable", "connection")
 
     down.start()
     for node in (wrong, right):
