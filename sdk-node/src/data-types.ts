@@ -209,7 +209,12 @@ export class TypedKey {
   }
 
   #edit(known: OptionNames, options: EditOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {
-    return ask(this.#scope, Opcode.Edit, known, options, readStored, () => [this.key, this.#type, ...wanted(), idempotencyKeyOf(options)]);
+    return ask(this.#scope, Opcode.Edit, known, options, readStored, () => [
+      this.key,
+      this.#type,
+      ...wanted(),
+      idempotencyKeyOf(options),
+    ]);
   }
 }
 

@@ -179,11 +179,19 @@ export const EMPTY_BUCKET_OPTIONS = new OptionNames('timeoutMs signal', [SELECTI
 export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING, BOUNDS]);
 /** Of the changes of counters, sets and maps. */
 export const EDIT_OPTIONS = new OptionNames(`${CALL} ttlMs idempotencyKey`, [...WRITE, ...EXPIRING, BOUNDS]);
-export const INCREMENT_OPTIONS = new OptionNames(`${CALL} ttlMs minimum maximum idempotencyKey`, [...WRITE, ...EXPIRING, BOUNDS]);
+export const INCREMENT_OPTIONS = new OptionNames(`${CALL} ttlMs minimum maximum idempotencyKey`, [
+  ...WRITE,
+  ...EXPIRING,
+  BOUNDS,
+]);
 export const EXPIRE_OPTIONS: OptionNames = new ExactOptionNames(CALL);
 export const MAP_CHANGES: OptionNames = new ExactOptionNames('put increment remove');
 /** Entries are often records of the application, with any other fields. */
-export const PUT_ENTRY = new OptionNames('key value context ttlMs', [...EXPIRING, CONDITION, VERSIONS, EACH_QUORUM], false);
+export const PUT_ENTRY = new OptionNames(
+  'key value context ttlMs',
+  [...EXPIRING, CONDITION, VERSIONS, EACH_QUORUM],
+  false,
+);
 export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeoutMs signal', [
   EACH_QUORUM,
   feature('wait', ['waitMs']),
@@ -221,7 +229,13 @@ const PROPERTY = feature(
 );
 export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING, PROPERTY, IDEMPOTENCY]);
 /** `map(key, { field }).delete()` must not delete the whole map. */
-const HANDLE = [LEVELS, ...EXPIRING, BOUNDS, IDEMPOTENCY, { ...SELECTION, advice: 'a handle covers the whole key or group' }];
+const HANDLE = [
+  LEVELS,
+  ...EXPIRING,
+  BOUNDS,
+  IDEMPOTENCY,
+  { ...SELECTION, advice: 'a handle covers the whole key or group' },
+];
 export const HANDLE_OPTIONS = new OptionNames(BUCKET.replace(' codec resolver', ''), HANDLE);
 export const GROUP_HANDLE_OPTIONS = new OptionNames(`${BUCKET} expiresAt`, HANDLE);
 export const ENSURE_BUCKET_OPTIONS = new OptionNames(

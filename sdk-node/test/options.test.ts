@@ -38,7 +38,10 @@ it('an option is refused if ignoring it would change the result', async () => {
     [(options) => db.get('refused', options), { consistency: 'all' }],
     [(options) => db.put('refused', 'a', options), { ...expiry, ifAbsent: true, ctx: context }],
     [(options) => db.putMany([['refused', 'a']], options), { ...expiry, context }],
-    [(options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]), { ttl: 60, expiresAt: new Date(), ifAbsent: true }],
+    [
+      (options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]),
+      { ttl: 60, expiresAt: new Date(), ifAbsent: true },
+    ],
     [(options) => db.counter('refused').add(1, options), { idempotency_key: 'order' }],
     [(options) => db.get('refused', options), { renew: 60 }],
     [async (options) => db.bucket('refused', options), { conflictRule: 'strong' }],

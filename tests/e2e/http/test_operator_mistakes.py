@@ -1,4 +1,4 @@
-"""Administrative changes that would lose data, or silently do something else than they say, by command and over HTTP."""
+"""Administrative changes that would lose data, or silently do other than they say, by command and over HTTP."""
 
 from __future__ import annotations
 
