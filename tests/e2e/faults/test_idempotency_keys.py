@@ -86,7 +86,7 @@ def test_only_http_has_keys_before_finalization_and_they_outlast_it(world: Regio
         ring.db.bucket("strong").increment("sold", idempotency_key="order", timeout=2)
     for _ in range(2):
         assert post(ring.nodes[0], "default/counters/sold?", "order", '{"add":2}') == (204, None)
-    ring.run("upgrade finalize --yes")
+    ring.run("upgrade finalize")
     assert post(ring.nodes[0], "default/counters/sold?", "order", '{"add":2}') == (204, None)
     assert ring.db.counter("sold").get() == 2
     assert ring.db.bucket("strong").increment("sold", idempotency_key="order") == 1
@@ -108,3 +108,15 @@ def test_a_full_window_refuses_new_keys_and_forgets_none(world: Regions) -> None
         buckets[0].increment("sold", idempotency_key="one more", timeout=2)
     assert not refused.value.maybe_applied
     assert [increment(0), buckets[0].increment("sold")] == [sums[0], WINDOW_KEYS + 1]
+
+
+def test_a_bulk_change_fills_the_window_but_is_remembered(world: Regions) -> None:
+    sold = world.start("eu", 1).db.map("sold")
+    fields = {f"{number:01000}": 1 for number in range(260)}
+    sold.edit(increment=fields, idempotency_key="first")
+    sold.edit(increment=fields, idempotency_key="second")
+    with pytest.raises(quorate.OverloadedError, match="too many idempotency keys") as refused:
+        sold.increment("tea", idempotency_key="third", timeout=3)
+    assert not refused.value.maybe_applied
+    sold.edit(increment=fields, idempotency_key="first")
+    assert set(sold.get().values()) == {2}
