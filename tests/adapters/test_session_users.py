@@ -184,8 +184,15 @@ def test_different_removals_both_hold_and_leave_no_new_user_logged_in(bucket, ra
 
 @default_races
 def test_showing_flash_messages_does_not_discard_a_later_login(bucket, race):
-    loaded = {"csrf": 1, "messages": ["hello"]}
+    loaded = {"csrf": 1, "_messages": ["hello"]}
     assert race(bucket, loaded, [{"csrf": 1}, loaded | {"account": 2}]) == {"csrf": 1, "account": 2}
+
+
+@default_races
+def test_another_user_does_not_inherit_the_removal_of_a_list_of_pending_factors(bucket, race):
+    loaded = {"user": 1, "pending": ["totp"]}
+    for saves in permutations([{"user": 1}, loaded | {"user": 2}]):
+        assert race(bucket, loaded, saves) == {"user": 1}, saves
 
 
 @pytest.mark.parametrize("race", [flask, permanent_flask])

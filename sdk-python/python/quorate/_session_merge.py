@@ -125,4 +125,4 @@ def _without_removed(loaded: Fields, fields: Fields, versions: list[Fields]) -> 
 
 def _flashes(fields: Fields) -> set[str]:
     """Showing flash messages removes their field, which must not discard a concurrent login."""
-    return {name for name, value in fields.items() if name in ("_flashes", "_messages") or isinstance(value, list)}
+    return fields.keys() & {"_flashes", "_messages"}
