@@ -26,6 +26,11 @@ pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Resul
     Ok(connection.ask_for_feature(async |node| node.users(request.clone()).await).await?)
 }
 
+/// Whether the cluster has no users.
+pub async fn is_open(connection: &ClusterConnection) -> Result<bool, AdminError> {
+    Ok(ask(connection, UsersRequest::List).await?.users.is_empty())
+}
+
 /// Adds an operator to a cluster without users, and waits briefly until its nodes accept the token.
 pub async fn add_first_operator(connection: &ClusterConnection, name: &str, token: Token) -> Result<(), AdminError> {
     let grant = vec![Right { role: Role::Operator, buckets: "*".to_owned() }];

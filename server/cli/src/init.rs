@@ -108,23 +108,29 @@ impl Init {
         }
         let running = init.run(|reason| eprintln!("waiting: {reason}"));
         let outcome = client::block_on(async { LocalSet::new().run_until(running).await.map_err(failed) })?;
-        let (names, needs_users) = match outcome {
-            Outcome::Founded { names, needs_users } => (names, needs_users),
+        let (mut report, text, needs_operator) = match outcome {
+            Outcome::Founded { names, needs_users } => {
+                let text = format!("founded a ring of {}", list(&names));
+                (json!({"founded": true, "nodes": names}), text, is_requested || needs_users && !self.no_operator)
+            }
+            // An earlier run may have been interrupted before it created the operator.
+            Outcome::Exists { address } if is_requested && self.lacks_users(&init.secret)? => {
+                (json!({"founded": false}), format!("{address} already has a ring"), true)
+            }
             Outcome::Exists { address } => {
-                let text = format!("{address} already has a ring; nothing to do");
-                return self.cluster.output.print(&json!({"founded": false}), &text);
+                (json!({"founded": false}), format!("{address} already has a ring; nothing to do"), false)
             }
         };
-        let founded = format!("founded a ring of {}", list(&names));
-        if !is_requested && (self.no_operator || !needs_users) {
-            return self.cluster.output.print(&json!({"founded": true, "nodes": names}), &founded);
+        if !needs_operator {
+            return self.cluster.output.print(&report, &text);
         }
-        eprintln!("{founded}");
+        eprintln!("{text}");
         let (operator, token) = self.add_operator(given, &init.secret)?;
         eprintln!("created the operator {operator}");
         match (self.cluster.output, token) {
             (Output::Json, token) => {
-                output::print_json(&json!({"founded": true, "nodes": names, "operator": operator, "token": token}))?;
+                (report["operator"], report["token"]) = (json!(operator), json!(token));
+                output::print_json(&report)?;
             }
             // Alone, so that it can be written into a file.
             (Output::Table, Some(token)) => output::print_line(token)?,
@@ -147,15 +153,26 @@ impl Init {
                 (name.to_owned(), stored, Some(token))
             }
         };
-        let mut cluster = self.cluster.clone();
-        // The shell may have created the token file, empty, for this command's output.
-        (cluster.identity.token_file, cluster.timeout) = (None, cluster.timeout.max(OPERATOR_TIMEOUT));
         let added = client::block_on(async {
-            let connection = client::connect_with(&cluster, secret::token(&cluster, secret)).await?;
-            Ok(users::add_first_operator(&connection, &name, stored).await?)
+            Ok(users::add_first_operator(&self.connect(secret).await?, &name, stored).await?)
         });
         added.map_err(|error| error.next(format!("quorate auth add {name} --operator --secret-file FILE")))?;
         Ok((name, token))
+    }
+
+    fn lacks_users(&self, secret: &Secret) -> Result<bool, CommandError> {
+        match client::block_on(async { Ok(users::is_open(&self.connect(secret).await?).await?) }) {
+            // Nodes accept the cluster secret only until there are users.
+            Err(CommandError { exit: Exit::Refused, .. }) => Ok(false),
+            result => result,
+        }
+    }
+
+    async fn connect(&self, secret: &Secret) -> Result<admin::ClusterConnection, CommandError> {
+        let mut cluster = self.cluster.clone();
+        // The shell may have created the token file, empty, for this command's output.
+        (cluster.identity.token_file, cluster.timeout) = (None, cluster.timeout.max(OPERATOR_TIMEOUT));
+        client::connect_with(&cluster, secret::token(&cluster, secret)).await
     }
 
     fn tls(&self) -> Result<Option<Arc<Tls>>, CommandError> {

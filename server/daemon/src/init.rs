@@ -69,10 +69,14 @@ impl Init {
     /// Creates the ring unless it exists. `waiting` is called with each new reason to wait. Needs a local runtime.
     pub async fn run(&self, mut waiting: impl FnMut(&str)) -> Result<Outcome, Failure> {
         let (started, mut reason, mut maybe_applied) = (Instant::now(), String::new(), false);
+        let mut unconfirmed = None;
         let candidates = loop {
-            let failure = match self.attempt().await {
+            let failure = match self.attempt(&mut unconfirmed).await {
                 Ok(candidates) => break candidates,
-                Err(Interruption::Exists(address)) => return Ok(Outcome::Exists { address }),
+                Err(Interruption::Exists(address)) => match unconfirmed {
+                    Some(candidates) => break candidates,
+                    None => return Ok(Outcome::Exists { address }),
+                },
                 Err(Interruption::Failed(failure)) => failure,
             };
             maybe_applied |= failure.maybe_applied;
@@ -103,7 +107,8 @@ impl Init {
         Ok(Outcome::Founded { names: names(&distinct(&candidates)), needs_users })
     }
 
-    async fn attempt(&self) -> Result<Candidates, Interruption> {
+    /// If the request to found the ring gets no response, its founders are left in `unconfirmed`.
+    async fn attempt(&self, unconfirmed: &mut Option<Candidates>) -> Result<Candidates, Interruption> {
         let candidates = self.probe().await?;
         let nodes = distinct(&candidates);
         let (address, first) = coordinator(&candidates)?;
@@ -118,6 +123,7 @@ impl Init {
         let founders = nodes.iter().map(|(_, node)| node.founder.clone()).collect();
         match self.call_waiting(address, &Request::Found { id: first.founder.id, founders, autopilot }).await {
             Err(Interruption::Failed(failure)) if failure.code == ErrorCode::Unavailable => {
+                *unconfirmed = Some(candidates);
                 Err(Failure { maybe_applied: true, ..failure }.into())
             }
             founded => founded.map(|_| candidates),

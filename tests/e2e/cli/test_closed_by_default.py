@@ -106,6 +106,9 @@ def test_init_creates_the_first_operator(option: str) -> None:
         assert [user["name"] for user in json.loads(listed)["users"]] == expected
         assert [status_of(node, "GET", f"{KEYS}/a") for node in cluster.nodes] == [401] * 3
         assert json.loads(quorate("init --output json", **variables)) == {"founded": False}
+        # As after a run that was interrupted before it created the operator.
+        repeated = json.loads(quorate("init --operator bob --output json", **variables))
+        assert repeated.get("operator") == ("bob" if option == "--no-operator" else None)
 
 
 @pytest.mark.usefixtures("network")
