@@ -74,7 +74,7 @@ export class OverloadedError extends QuorateError {}
 export class TooManySiblingsError extends QuorateError {}
 
 /**
- * A conditional write to a strong bucket failed because the key's current value did not match. Read the key again
+ * A conditional write failed because the key's current value did not match. Read the key again
  * before retrying.
  */
 export class ConflictError extends QuorateError {}

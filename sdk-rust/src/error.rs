@@ -23,7 +23,7 @@ pub enum Error {
     Overloaded(Details),
     /// The key has reached the sibling limit. Read it, merge the values, and write the result with the read's context.
     TooManySiblings(Details),
-    /// A conditional write to a strong bucket failed because the key's current value did not match. Read the key again
+    /// A conditional write failed because the key's current value did not match. Read the key again
     /// before retrying. From `ensure_bucket`: the bucket exists with other properties.
     Conflict(Details),
     /// A single value was requested, but the key has siblings. Merge them, or use `update`.

@@ -116,7 +116,7 @@ class TooManySiblingsError(QuorateError):
 
 
 class ConflictError(QuorateError):
-    """A conditional write to a strong bucket failed because the key's current value did not match. Read the key again
+    """A conditional write failed because the key's current value did not match. Read the key again
     before retrying.
     """
 

@@ -22,6 +22,7 @@ impl Entry {
         layout: &Layout,
     ) -> AfterConflict {
         if !self.maybe_applied {
+            self.maybe_applied = may_have_forgotten;
             return AfterConflict::Fail;
         }
         // Any other node may have forwarded an attempt.

@@ -86,6 +86,7 @@ impl Engine {
         let partition = self.layout.partition(&operation.address.store_key.id());
         let mut owners = self.layout.owners(partition).filter(|node| health(node).usable);
         match entry.kind {
+            Kind::Read if operation.consistency.is_for_update => None,
             Kind::Read => {
                 let node = owners.clone().find(|node| Some(*node) == self.locality.last_read)?;
                 let link = link(&node);
