@@ -70,15 +70,11 @@ pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandErro
     match connect_with(cluster, None).await {
         Err(refusal) if refusal.code == "unauthenticated" => match connect_with(cluster, Some(proof)).await {
             // With users, the command would silently act as `anonymous`.
-            Ok(connection) if has_no_users(&connection).await => Ok(connection),
+            Ok(connection) if admin::users::is_open(&connection).await.unwrap_or(false) => Ok(connection),
             Ok(_) | Err(_) => Err(refusal),
         },
         connected => connected,
     }
-}
-
-async fn has_no_users(connection: &ClusterConnection) -> bool {
-    admin::users::ask(connection, UsersRequest::List).await.is_ok_and(|table| table.users.is_empty())
 }
 
 /// Connects with a token, if one is given, in place of the command's own.

@@ -168,7 +168,7 @@ impl Init {
         }
     }
 
-    async fn connect(&self, secret: &Secret) -> Result<admin::ClusterConnection, CommandError> {
+    async fn connect(&self, secret: &Secret) -> Result<client::ClusterConnection, CommandError> {
         let mut cluster = self.cluster.clone();
         // The shell may have created the token file, empty, for this command's output.
         (cluster.identity.token_file, cluster.timeout) = (None, cluster.timeout.max(OPERATOR_TIMEOUT));
