@@ -31,7 +31,8 @@ fn level() -> impl Strategy<Value = Option<Level>> {
 
 fn consistency() -> impl Strategy<Value = Consistency> {
     let number = || prop_oneof![0..8u8, 253..=255u8];
-    (level(), number(), number(), 0..8u8).prop_map(|(level, r, w, n)| Consistency {
+    (level(), number(), number(), 0..8u8, any::<bool>()).prop_map(|(level, r, w, n, is_for_update)| Consistency {
+        is_for_update,
         level,
         r: r.into(),
         w: w.into(),

@@ -348,14 +348,14 @@ fn released_api() {
         start(&mut T).await -> Result<(), Error>, token(&T) -> String, close(&mut T) -> () }
     exact_enum! { bridge::Answer: Read { 0: Lookup }, Exists { 0: bool }, Stored { 0: Stored },
         Reads { 0: Vec<Result<Lookup, Error>> }, Writes { 0: Vec<Result<Stored, Error>> }, Values { 0: Vec<Bytes> },
-        Updated { 0: Option<quorate::Updated> }, Page { 0: Vec<Scanned> }, Explanation { 0: Box<Explanation> },
+        Updated { 0: Option<Updated> }, Page { 0: Vec<Scanned> }, Explanation { 0: Box<Explanation> },
         Stats { 0: Box<Stats> }, Pings { 0: Vec<bridge::Pinged> }, Closed, Connected { 0: Client },
         Event { 0: bridge::Event } }
     exact_enum! { bridge::Ask: Get { key: Bytes, without_values: bool }, Exists { key: Bytes }, Put { 0: PutEntry },
         Hold { 0: PutEntry, 1: Duration }, CompareAndSet { 0: PutEntry, 1: Bytes }, Increment { 0: Bytes, 1: i64 },
         Delete { 0: DeleteEntry }, GetMany { keys: Vec<Bytes> }, PutMany { entries: Vec<PutEntry> },
         DeleteMany { entries: Vec<DeleteEntry> }, UpdateRead { 0: Arc<bridge::Update> },
-        UpdateWrite { 0: Arc<bridge::Update>, 1: quorate::Merged }, ScanPage { 0: Arc<bridge::ScanPages> },
+        UpdateWrite { 0: Arc<bridge::Update>, 1: Merged }, ScanPage { 0: Arc<bridge::ScanPages> },
         Explain { key: Bytes }, Stats, Ping, Close }
     open_enum! { bridge::BucketCall: Ensure { conflict_rule: Option<ConflictRule>, level: Option<Level> }, List, Empty,
         Drop }

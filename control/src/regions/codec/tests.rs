@@ -65,7 +65,7 @@ fn actions_keep_their_released_encoding() {
 
 #[test]
 fn levels_keep_their_released_encoding() {
-    let all = |r, w| Consistency { level: Some(Level::All), r, w, n: 3 };
+    let all = |r, w| Consistency { level: Some(Level::All), r, w, n: 3, is_for_update: false };
     assert_frozen(Consistency::default(), "00 00 00 00");
     assert_frozen(Consistency::ATOMIC, "0102 ff 00 00");
     assert_frozen(Consistency::SETTLING, "0102 fe 00 00");
