@@ -27,7 +27,7 @@ def test_no_region_raises_its_version_until_all_are_prepared(world: Regions) -> 
     obstacle = us.nodes[2].data / "data/FORMAT.new"
     obstacle.mkdir()
     eu.run("upgrade finalize", code=EXIT_MAYBE_APPLIED)
-    assert [format_of(node) for node in nodes] == [7, 7, 7, 6]
+    assert [format_of(node) for node in nodes] == [8, 8, 8, 6]
     eu.kill()
     eu.revive()
     assert [Operator(region.cluster).state() for region in (eu, us)] == [("finalizing", 3)] * 2
@@ -43,7 +43,7 @@ def test_no_region_raises_its_version_until_all_are_prepared(world: Regions) -> 
 def test_rings_are_linked_only_at_the_same_version(world: Regions) -> None:
     eu, us = world.start("eu", settings={"cluster.version": 3}), world.start("us")
     assert "its cluster version is 5, but this region has 3" in eu.add(us, code=EXIT_REFUSED)
-    assert "its cluster version is 3, but this region has 4" in us.add(eu, code=EXIT_REFUSED)
+    assert "its cluster version is 3, but this region has 5" in us.add(eu, code=EXIT_REFUSED)
     assert format_of(eu.nodes[0]) == 6
     eu.run("upgrade finalize")
     eu.add(us)

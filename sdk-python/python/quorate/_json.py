@@ -15,7 +15,7 @@ from typing import Any, Literal, TypeAlias
 
 __all__ = ["Numbers", "check_not_rounded", "dumps", "dumps_exactly", "loads_exactly", "reader"]
 
-Numbers: TypeAlias = Literal["decimal", "float"]
+Numbers: TypeAlias = Literal["decimal"] | Literal["float"]
 """How to read the numbers that have a fraction or an exponent."""
 
 # Every number that a float rounds has 16 digits, or an exponent of three.

@@ -8,6 +8,8 @@ from datetime import datetime
 from types import GenericAlias
 from typing import Any, ClassVar, Generic, Self, final
 
+from typing_extensions import disjoint_base
+
 from quorate._types import ConflictRule, Data, Duration, Level, T
 from quorate.errors import QuorateError
 from quorate.values import Explanation, Page, Receipt, Ring, Sibling, Stats
@@ -146,6 +148,7 @@ class Absent:
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
 
+@disjoint_base
 class Stored:
     """The result of a put or a delete."""
 
