@@ -369,6 +369,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
                 "/v1/ring/changes" => r#"{"change": "replicas", "count": 2}"#,
                 "/v1/ring/commit" => r#"{"epoch": 2, "plan": "00000000000000000000000000000000"}"#,
                 "/v1/buckets" => r#"{"bucket": "b", "properties": {"level": "all"}}"#,
+                path if path.ends_with("/limits") => r#"{"operations_per_second": 1}"#,
                 "/v1/users" => r#"{"name": "new"}"#,
                 "/v1/users/{user}" => r#"{"grant": [{"role": "read", "buckets": "*"}]}"#,
                 "/v1/buckets/{bucket}" if method == "PATCH" => r#"{"level": "all"}"#,

@@ -437,7 +437,7 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
         Err(Error::InvalidRequest(_))
     ));
     assert!(!update.remaining().is_zero() && update.remaining() < Duration::from_secs(60));
-    assert!(update.overdue().maybe_applied(), "the first round stored something");
+    assert!(!update.overdue().maybe_applied(), "a round that is repeated has stored nothing");
     let late = client.default_bucket().begin_update("cart".into(), &within(30));
     thread::sleep(Duration::from_millis(60));
     assert_eq!(late.remaining(), Duration::ZERO);

@@ -124,11 +124,13 @@ impl Testkit {
             |text: &String| bucket_with_rule(text).map_err(|why| CommandError::usage(format!("bucket {text}: {why}")));
         let buckets = self.buckets.iter().map(parse).collect::<Result<BTreeMap<_, _>, _>>()?;
         let regions = self.regions.as_deref().map(str::parse).transpose().map_err(CommandError::usage)?;
-        let setup = self.setup(temporary, &buckets, regions.unwrap_or_default());
+        // The setting applies only when a ring is founded, and a kept directory may have one.
+        let founded_with = if temporary.is_some() { buckets.clone() } else { BTreeMap::new() };
+        let setup = self.setup(temporary, &founded_with, regions.unwrap_or_default());
         let cluster = LocalCluster::start(&setup, |_, _, _| {}).await?;
-        // A ring that existed, or was founded with a `buckets` setting of the caller's, may lack them.
+        // A `buckets` setting of the caller's replaces that one.
         let is_overridden = self.settings.iter().any(|setting| setting.trim_start().starts_with("buckets"));
-        if !buckets.is_empty() && (!cluster.is_new() || is_overridden) {
+        if !buckets.is_empty() && (temporary.is_none() || is_overridden) {
             let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
             for (name, rule) in &buckets {
                 ensure(&connection, name, Some(*rule), None, OptionChange::default()).await?;

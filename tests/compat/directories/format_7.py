@@ -72,7 +72,7 @@ def test_both_regions_are_complete() -> None:
     with sample.serving():
         wait_for_data(model)
         for region, address in (("eu", EU), ("us", US)):
-            check_nothing_to_finalize(address)
+            assert run(address, "upgrade status")["state"] == "pending"
             check_configuration(address)
             check_feeds(address, FACTS["feeds"][region], model)
         converge(sample.check_autopilot)
@@ -84,6 +84,10 @@ def test_both_regions_are_complete() -> None:
         run(EU, f"backup restore {BACKUP} --only-missing --dry-run --bucket products")
         check_eviction()
         assert sample.formats() == {"7"}
+        run(EU, "upgrade finalize")
+        assert sample.formats() == {"8"}
+        check_nothing_to_finalize(US)
+        wait_for_data(model)
 
 
 def wait_for_data(model: Model) -> None:

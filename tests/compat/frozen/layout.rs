@@ -126,7 +126,7 @@ fn the_ring_that_clients_get_has_no_new_field_or_enum_value() {
         (0x9b37f60de5c2a481, 2),  // SpanKind
         (0xf68bc1e4d0a29573, 3),  // BucketProperties
         (0xb27e5f90c8d1a346, 3),  // ConflictRule
-        (0xf2708e5da4c1b693, 4),  // Consistency
+        (0xf2708e5da4c1b693, 5),  // Consistency; only operations set `forUpdate`
         (0xe9c81d30b6f2a745, 5),  // Level
     ]);
     let mut found = BTreeMap::new();

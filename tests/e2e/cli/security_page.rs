@@ -38,7 +38,9 @@ const PROMISES: &str = r#"
 test "$(quorate kv get ann --bucket carts --level quorum --endpoints 10.0.0.3:7601)" = bread
 fails quorate kv get ann --bucket carts --token-file /dev/null; grep -q "requires authentication" refused
 fails quorate kv put k v --token-file /etc/quorate/shop.token; grep -q "auth grant shop --write default" refused
-fails env -u QUORATE_TLS_CA ip netns exec m1 "$binary" status --endpoints 10.0.0.1:7601; grep -q "only encrypted" refused
+fails env -u QUORATE_TLS_CA ip netns exec m1 "$binary" status --endpoints 10.0.0.1:7601; grep -q "insecure=true" refused
+fails env -u QUORATE_TLS_CA -u QUORATE_TOKEN_FILE ip netns exec m1 "$binary" status --endpoints 10.0.0.1:7601
+grep -q "only encrypted" refused
 fails quorate status --endpoints quorates://10.0.0.1:7601 --tls-ca /etc/quorate/certs/n1.crt
 grep -q "not signed by a CA" refused
 quorate certs create-client visitor --dir /etc/quorate/certs >/dev/null

@@ -34,7 +34,7 @@ fn a_url_ranks_below_flags_and_above_other_variables() {
 #[test]
 fn errors_and_help_never_show_the_token() {
     for (url, code) in
-        [("quorate://SECRET@a?levle=one", 2), ("quorate:/SECRET@a", 2), ("quorate://SECRET@127.0.0.1:1", 6)]
+        [("quorate://HIDDEN@a?levle=one", 2), ("quorate:/HIDDEN@a", 2), ("quorate://HIDDEN@127.0.0.1:1", 6)]
     {
         for ran in [
             run(&[], &["status", "--endpoints", url]).expect(code),
@@ -43,7 +43,7 @@ fn errors_and_help_never_show_the_token() {
             run(&[("QUORATE_URL", url)], &["status", "--help"]).expect(0),
             run(&[("QUORATE_ENDPOINTS", url)], &["dev", "--help"]).expect(0),
         ] {
-            assert!(!ran.text().contains("SECRET") && !ran.err.contains("SECRET"), "{ran:?}");
+            assert!(!ran.text().contains("HIDDEN") && !ran.err.contains("HIDDEN"), "{ran:?}");
         }
     }
 }

@@ -163,9 +163,9 @@ fn other_formats_and_missing_files_are_refused() {
     let config = founded(directory.path());
     let data = directory.path().join("data");
     let format = fs::read_to_string(data.join("FORMAT")).unwrap();
-    fs::write(data.join("FORMAT"), format.replace("format 5", "format 8")).unwrap();
+    fs::write(data.join("FORMAT"), format.replace("format 5", "format 9")).unwrap();
     let error = refusal(&config);
-    assert!(matches!(&error, OpenError::OtherFormat { found, .. } if found.contains("format 8")), "{error}");
+    assert!(matches!(&error, OpenError::OtherFormat { found, .. } if found.contains("format 9")), "{error}");
     fs::write(data.join("FORMAT"), format).unwrap();
     for lost in [
         "FORMAT",

@@ -15,7 +15,7 @@ const PAGE: &str = "docs/reference/configuration.md";
 const INTRODUCTION: &str = include_str!("reference_introduction.txt");
 
 /// The name of each type, by the start of its parser's error message.
-const TYPES: [(&str, &str); 11] = [
+const TYPES: [(&str, &str); 12] = [
     ("expected a quoted string", "string"),
     ("expected true or false", "boolean"),
     ("expected an integer", "integer"),
@@ -25,6 +25,7 @@ const TYPES: [(&str, &str); 11] = [
     ("expected an IP address and port", "IP address and port"),
     ("expected \"text\" or \"json\"", "string"),
     ("expected a list of quoted addresses", "list of addresses"),
+    ("expected a list of quoted host names", "list of host names"),
     ("expected a list of tables", "list of tables"),
     ("expected a table", "table"),
 ];
