@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    operation::{Action, Address, Basis, Consistency, Operation, inherited_expiry},
+    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Receipt, inherited_expiry},
 };
 use schema::convert::TraceContext;
 use tokio::{sync::oneshot, time::timeout_at};
@@ -37,6 +37,10 @@ const COMBINED_UPDATES_MAX: usize = 32;
 /// twice `PAUSE_MIN` and doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// A backoff is at most this fraction of the time left, so that an update near its deadline gets more tries than the
+/// newer ones that it competes with.
+const PAUSE_DIVISOR: u32 = 16;
 
 /// An update in progress. Run one step at a time: read, write, and read again if the round has no result.
 pub struct Update {
@@ -89,6 +93,10 @@ pub(crate) enum Step {
 pub(crate) fn pause_after(conflicts: u32) -> Duration {
     let most = PAUSE_MIN.saturating_mul(1 << conflicts.min(16)).min(PAUSE_MAX);
     Duration::from_micros(Random::from_system().below(most.as_micros() as u64))
+}
+
+fn has_only_fallbacks(receipt: &Receipt) -> bool {
+    receipt.stand_ins > 0 && usize::from(receipt.stand_ins) == receipt.answered.len()
 }
 
 impl Update {
@@ -168,7 +176,7 @@ impl Update {
             (std::mem::take(&mut state.must_pause), state.conflicts)
         };
         if must_pause {
-            tokio::time::sleep(pause_after(conflicts).min(self.remaining())).await;
+            tokio::time::sleep(pause_after(conflicts).min(self.remaining() / PAUSE_DIVISOR)).await;
         }
         let (position, turn) = {
             let mut state = self.lock();
@@ -232,6 +240,11 @@ impl Update {
                 (state.needs_owner, state.unwritten_since) = (true, None);
                 state.others.clear();
                 return Ok(Step::Done(None));
+            }
+            Merged::Delete if has_only_fallbacks(&seen.summary.receipt) => {
+                let message = "none of the key's owners is reachable, so this update can't tell what to delete; \
+                               nothing was written. Try again when an owner is back";
+                return Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, message)));
             }
             Merged::Delete => {
                 seen.expires = 0;

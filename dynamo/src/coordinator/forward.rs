@@ -4,8 +4,8 @@
 //! reachable, the operation goes to the first live fallback, which may be this node.
 //!
 //! An owner forwards writes in two cases. If its disk is slow, it forwards them to an owner with a faster one. If the
-//! client chose it without knowing the ring (an *unrouted* write), it forwards them to the owners that precede it in
-//! the preference list. If no such owner accepts the write, it coordinates the write itself, except for an unrouted
+//! client chose it without knowing the ring (an *unrouted* write), or the write is that of an `update`, it forwards
+//! them to the owners that precede it in the preference list. If no such owner accepts the write, it coordinates the write itself, except for an unrouted
 //! write to a strong key, which its client must retry.
 
 use alloc::boxed::Box;
@@ -106,8 +106,15 @@ impl ForwardStage {
 
     /// Forwards an unrouted write to the first reachable owner, if that is not this node. Otherwise writes that a load
     /// balancer spreads over the owners would become siblings, or compete as proposers.
+    ///
+    /// The write of an update is forwarded too, unless an attempt is in doubt: clients notice at different times that
+    /// the first owner is back, and two coordinators would miss each other's updates.
     pub(super) fn prefer_earlier_owner(state: &mut OperationState, shared: &mut Shared) -> Option<Self> {
-        let me = shared.config.me.filter(|_| state.is_unrouted && state.writes())?;
+        let is_update = state.operation.expects_no_change()
+            && !state.consistency.is_strong
+            && state.hops == 0
+            && !state.attempt.is_retry();
+        let me = shared.config.me.filter(|_| is_update || state.is_unrouted && state.writes())?;
         let (id, reachable) =
             (state.operation.address.store_key.id(), state.route.owners().without(shared.unreachable(&state.route)));
         // The route begins with this node, so the order of preference comes from the layout.
@@ -158,7 +165,7 @@ impl ForwardStage {
                 self.send(self.at, state, shared);
                 Transition::Wait
             }
-            Ok(Reply { outcome: Outcome::Failed(failure), receipt }) if self.may_go_elsewhere(&failure) => {
+            Ok(Reply { outcome: Outcome::Failed(failure), receipt }) if self.may_go_elsewhere(&failure, state) => {
                 if receipt.epoch > shared.config.ring.epoch() {
                     shared.request_layout(receipt.epoch);
                 }
@@ -202,7 +209,12 @@ impl ForwardStage {
 
     /// Whether another node may execute what one has refused. A full node's disk is idle and so looks fastest, but an
     /// owner that has space can coordinate the write itself.
-    fn may_go_elsewhere(&self, failure: &Failure) -> bool {
+    fn may_go_elsewhere(&self, failure: &Failure, state: &OperationState) -> bool {
+        // The client of an update can't avoid a broken first owner by itself.
+        let is_broken = matches!(failure.code, ErrorCode::Corrupt | ErrorCode::Internal | ErrorCode::Unavailable);
+        if is_broken && !failure.maybe_applied && self.can_coordinate && state.operation.expects_no_change() {
+            return true;
+        }
         let is_full = failure.code == ErrorCode::StorageFull && !failure.maybe_applied;
         has_done_nothing(failure) || is_full && (self.can_coordinate || !self.untried.is_empty())
     }

@@ -81,7 +81,7 @@ impl UpgradeState {
 
     pub fn stage(&self) -> Stage {
         let version = self.version().max(ClusterVersion::USERS);
-        if self.by_release(|_| true).len() > 1 {
+        if self.by_release(|_| true).len() > 1 || self.known().any(|versions| versions.supported < self.target()) {
             Stage::Mixed
         } else if self.known().any(|versions| versions.prepared > version) {
             Stage::Finalizing

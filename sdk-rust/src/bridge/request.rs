@@ -93,7 +93,7 @@ pub enum Request {
     /// [`Ranking::remove`](crate::Ranking::remove) of a member: [`Answer::Stored`].
     RemoveMember(String),
     /// An increment or edit with an idempotency key. See [`Request::once`].
-    Idempotent(Bytes, Box<Request>),
+    Idempotent(Bytes, Box<Self>),
 }
 
 /// A call on a lock; see [`Lock`](crate::Lock).

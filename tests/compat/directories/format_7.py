@@ -82,12 +82,12 @@ def test_both_regions_are_complete() -> None:
         wait_for_data(model)
         assert run(EU, f"backup create {BACKUP}", "backups")["incremental"]
         run(EU, f"backup restore {BACKUP} --only-missing --dry-run --bucket products")
-        check_eviction()
         assert sample.formats() == {"7"}
         run(EU, "upgrade finalize")
         assert sample.formats() == {"8"}
         check_nothing_to_finalize(US)
         wait_for_data(model)
+        check_eviction()
 
 
 def wait_for_data(model: Model) -> None:

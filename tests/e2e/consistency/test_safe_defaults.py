@@ -71,6 +71,8 @@ def test_the_small_side_of_a_partition_adds_but_neither_misses_nor_deletes() -> 
             db.get(login, timeout=10)
         db.update(cart, lambda seen: b",".join([*seen, b"tea"]))
         assert db.get(cart).value == b"tea"
+        with pytest.raises(quorate.UnavailableError, match="none of the key's owners"):
+            db.update(cart, lambda _: quorate.DELETE)
         db.delete(login, context=context)
 
         cluster.heal()

@@ -572,3 +572,14 @@ fn an_unreachable_custodian_is_replaced_only_when_custodians_are_off() {
         assert_eq!(desk.hint_at(outsider).1, id(1));
     });
 }
+
+#[test]
+fn a_later_owner_forwards_the_write_of_an_update_unless_the_first_is_down() {
+    let consistency = Consistency { is_for_update: true, ..at(Level::Available) };
+    let mut desk = desk_of(1);
+    desk.ask_with_hops(0, consistency, put_of("v", Basis::Beside));
+    assert_eq!(desk.forwarded().1, 0);
+    let mut desk = desk_without(1, 0..1);
+    desk.ask_with_hops(0, consistency, put_of("v", Basis::Beside));
+    desk.digest_at(2);
+}

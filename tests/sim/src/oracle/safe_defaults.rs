@@ -35,7 +35,7 @@ impl Oracle {
     /// Judges the mint of a write whose replica, together with the read before it, knows the dots `known`.
     pub(super) fn check_removal(&mut self, op: OpNumber, write: &Write, known: &Dots) {
         let (written, truth) = (&self.ops[op], &self.keys[self.ops[op].key]);
-        let update = write.update.as_ref().and(write.content.bytes()).and_then(|changes| Update::decode(changes));
+        let update = write.update.as_ref().and(write.content.bytes()).and_then(Update::decode);
         let is_removal = |change: &Change| matches!(change, Change::Remove(_) | Change::Clear);
         let removes = written.entitled == Entitled::Found || update.is_some_and(|it| it.changes.iter().any(is_removal));
         // An owner that is new, or has lost its copy, may lack what the others had.
