@@ -223,6 +223,10 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::ServesBeforeClockSamples, 0),
     (Bug::RepairOverwrites, 1),
     (Bug::CallsOvertake, 0),
+    (Bug::FallbacksReportAbsence, 0),
+    (Bug::DeleteWithoutOwner, 0),
+    (Bug::UpdateIgnoresUnseenVersion, 0),
+    (Bug::OutdatedTtlWins, 0),
 ];
 
 /// The seed that detected a failpoint last.
