@@ -22,9 +22,8 @@ function winner(loaded: Fields, stored: Fields, own: Fields): Fields {
     return changed[0] ?? own;
   }
   // Showing flash messages removes their field, which must not discard a concurrent login.
-  const names = Object.keys(loaded).filter((name) => name !== 'flash' && !Array.isArray(loaded[name]));
-  const revokes = (save: Fields, name: string): boolean =>
-    !(name in save) || (isSet(loaded[name]) && !isSet(save[name]));
+  const names = Object.keys(loaded).filter((name) => name !== 'flash' && name !== 'messages');
+  const revokes = (save: Fields, name: string): boolean => isRevoked(loaded, save, name);
   const revoked = names.filter((name) => changed.some((save) => revokes(save, name)));
   const complete = changed.filter((save) => revoked.every((name) => revokes(save, name)));
   const replaces = (save: Fields): boolean =>
@@ -37,6 +36,19 @@ function winner(loaded: Fields, stored: Fields, own: Fields): Fields {
 function fieldsOf(json: string): Fields {
   const { cookie: _, ...fields } = JSON.parse(json);
   return Object.setPrototypeOf(fields, null);
+}
+
+/** Whether a save has removed a field or one nested in it, or has set it to null or false. */
+function isRevoked(loaded: Fields, save: Fields, name: string): boolean {
+  const [before, after] = [loaded[name], save[name]];
+  if (isObject(before) && isObject(after)) {
+    return Object.keys(before).some((inner) => isRevoked(before, after, inner));
+  }
+  return !Object.hasOwn(save, name) || (isSet(before) && !isSet(after));
+}
+
+function isObject(value: unknown): value is Fields {
+  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
 function isSet(value: unknown): boolean {

@@ -189,6 +189,13 @@ def test_showing_flash_messages_does_not_discard_a_later_login(bucket, race):
 
 
 @default_races
+def test_a_logout_that_removes_a_nested_field_holds(bucket, race):
+    loaded = {"auth": {"user": 1}, "views": 1}
+    for saves in permutations([loaded | {"auth": {}}, loaded | {"views": 2}]):
+        assert race(bucket, loaded, saves)["auth"] == {}, saves
+
+
+@default_races
 def test_another_user_does_not_inherit_the_removal_of_a_list_of_pending_factors(bucket, race):
     loaded = {"user": 1, "pending": ["totp"]}
     for saves in permutations([{"user": 1}, loaded | {"user": 2}]):

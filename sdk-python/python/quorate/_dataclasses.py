@@ -66,13 +66,22 @@ def dump(value: Any) -> object:
     raise TypeError(f"value: {kind.__name__} cannot be stored as JSON; use a pydantic model or a codec of your own")
 
 
+def _with_floats(value: Any) -> Any:
+    """Rounds the long numbers of a JSON value, because only a `Decimal` field can be written back as one."""
+    if isinstance(value, dict):
+        return {name: _with_floats(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_with_floats(item) for item in value]
+    return float(value) if isinstance(value, Decimal) else value
+
+
 def load(hint: Any, value: Any, path: str) -> Any:
     """Returns a JSON value as the annotated type. Raises `ValueError`, which names the `path`, if it does not fit."""
     origin: Any = get_origin(hint) or hint
     arguments = get_args(hint)
     found: type = value.__class__
     if hint is Any or hint is object or hint.__class__ is TypeVar:
-        return value
+        return _with_floats(value)
     if origin is Annotated:
         return load(arguments[0], value, path)
     # A NewType, or the alias of a `type` statement.

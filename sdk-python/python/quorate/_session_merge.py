@@ -114,8 +114,10 @@ def _present(fields: Fields, names: Iterable[str]) -> list[str]:
 
 
 def _revoked(loaded: Fields, version: Fields) -> set[str]:
-    """The fields that a version has removed, or set to `None` or `False`."""
-    return (loaded.keys() - version.keys()) | (set(_present(loaded, loaded)) - set(_present(version, loaded)))
+    """The fields that a version has removed, or set to `None` or `False`, or in which it has done that."""
+    nested = [name for name, value in loaded.items() if isinstance(value, dict) and isinstance(version.get(name), dict)]
+    unset = set(_present(loaded, loaded)) - set(_present(version, loaded))
+    return (loaded.keys() - version.keys()) | unset | {name for name in nested if _revoked(loaded[name], version[name])}
 
 
 def _without_removed(loaded: Fields, fields: Fields, versions: list[Fields]) -> Fields:

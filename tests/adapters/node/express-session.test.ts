@@ -26,7 +26,7 @@ async function serve(options: Partial<SessionOptions> = {}, storeOptions: Partia
   const app = express();
   app.use(session({ store, secret: 'test', resave: false, saveUninitialized: false, ...options }));
   app.get('/', async (request, response) => {
-    const { login, forget, logout, regenerate, reload, save, wait, note, maxAge } = request.query;
+    const { login, forget, logout, regenerate, reload, save, wait, note, replace, maxAge } = request.query;
     const call = (method: 'destroy' | 'regenerate' | 'reload' | 'save') =>
       promisify(request.session[method]).call(request.session);
     if (regenerate) await call('regenerate');
@@ -39,6 +39,12 @@ async function serve(options: Partial<SessionOptions> = {}, storeOptions: Partia
       await once(gate, 'proceed');
     }
     if (note) request.session.note = String(note);
+    if (replace) {
+      for (const name of Object.keys(request.session)) {
+        if (name !== 'cookie') Reflect.deleteProperty(request.session, name);
+      }
+      Object.assign(request.session, JSON.parse(String(replace)));
+    }
     if (maxAge) request.session.cookie.maxAge = Number(maxAge);
     if (logout) await call('destroy');
     response.json({ id: request.sessionID, user: request.session?.user, note: request.session?.note });
@@ -132,6 +138,24 @@ it.each([
     await request.finish();
     const after = await app.visit('', cookie);
     expect([after.user, after.note]).toEqual([user, undefined]);
+  }
+});
+
+it.each([
+  ['a nested logout', { auth: { user: 1 }, views: 1 }, { auth: {}, views: 1 }, { auth: { user: 1 }, views: 2 }],
+  ['a passed second factor', { user: 1, pending: ['totp'] }, { user: 1 }, { user: 2, pending: ['totp'] }],
+])('keeps %s whole against a concurrent change', async (_, loaded, kept, lost) => {
+  const app = await serve();
+  const replace = (fields: object) => `replace=${encodeURIComponent(JSON.stringify(fields))}`;
+  for (const [slow, fast] of [
+    [kept, lost],
+    [lost, kept],
+  ]) {
+    const { id, cookie } = await app.visit(replace(loaded));
+    const request = await app.hold(replace(slow), cookie);
+    await app.visit(replace(fast), cookie);
+    await request.finish();
+    expect(await app.get(id)).toEqual({ cookie: expect.anything(), ...kept });
   }
 });
 
