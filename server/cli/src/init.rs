@@ -108,16 +108,19 @@ impl Init {
         }
         let running = init.run(|reason| eprintln!("waiting: {reason}"));
         let outcome = client::block_on(async { LocalSet::new().run_until(running).await.map_err(failed) })?;
+        let wants_operator = |needs_users: bool| is_requested || needs_users && !self.no_operator;
         let (mut report, text, needs_operator) = match outcome {
             Outcome::Founded { names, needs_users } => {
                 let text = format!("founded a ring of {}", list(&names));
-                (json!({"founded": true, "nodes": names}), text, is_requested || needs_users && !self.no_operator)
+                (json!({"founded": true, "nodes": names}), text, wants_operator(needs_users))
             }
             // An earlier run may have been interrupted before it created the operator.
-            Outcome::Exists { address } if is_requested && self.lacks_users(&init.secret)? => {
+            Outcome::Exists { address, needs_users }
+                if wants_operator(needs_users) && self.lacks_users(&init.secret)? =>
+            {
                 (json!({"founded": false}), format!("{address} already has a ring"), true)
             }
-            Outcome::Exists { address } => {
+            Outcome::Exists { address, .. } => {
                 (json!({"founded": false}), format!("{address} already has a ring; nothing to do"), false)
             }
         };

@@ -53,7 +53,11 @@ pub enum Outcome {
         needs_users: bool,
     },
     /// The node at this address has a ring.
-    Exists { address: String },
+    Exists {
+        address: String,
+        /// Whether this run may have founded it without getting a response, among nodes that need users.
+        needs_users: bool,
+    },
 }
 
 /// The nodes that are waiting for a ring, keyed by each address at which they were reached.
@@ -70,12 +74,13 @@ impl Init {
     pub async fn run(&self, mut waiting: impl FnMut(&str)) -> Result<Outcome, Failure> {
         let (started, mut reason, mut maybe_applied) = (Instant::now(), String::new(), false);
         let mut unconfirmed = None;
-        let candidates = loop {
+        let (candidates, found_at) = loop {
             let failure = match self.attempt(&mut unconfirmed).await {
-                Ok(candidates) => break candidates,
+                Ok(candidates) => break (candidates, None),
                 Err(Interruption::Exists(address)) => match unconfirmed {
-                    Some(candidates) => break candidates,
-                    None => return Ok(Outcome::Exists { address }),
+                    // A concurrent run may be the founder, so this one does not claim to be.
+                    Some(candidates) => break (candidates, Some(address)),
+                    None => return Ok(Outcome::Exists { address, needs_users: false }),
                 },
                 Err(Interruption::Failed(failure)) => failure,
             };
@@ -104,7 +109,10 @@ impl Init {
             }
         }
         let needs_users = candidates.values().any(|node| node.needs_users);
-        Ok(Outcome::Founded { names: names(&distinct(&candidates)), needs_users })
+        Ok(match found_at {
+            Some(address) => Outcome::Exists { address, needs_users },
+            None => Outcome::Founded { names: names(&distinct(&candidates)), needs_users },
+        })
     }
 
     /// If the request to found the ring gets no response, its founders are left in `unconfirmed`.
@@ -122,9 +130,9 @@ impl Init {
         }
         let founders = nodes.iter().map(|(_, node)| node.founder.clone()).collect();
         match self.call_waiting(address, &Request::Found { id: first.founder.id, founders, autopilot }).await {
-            Err(Interruption::Failed(failure)) if failure.code == ErrorCode::Unavailable => {
+            Err(Interruption::Failed(failure)) if failure.maybe_applied => {
                 *unconfirmed = Some(candidates);
-                Err(Failure { maybe_applied: true, ..failure }.into())
+                Err(failure.into())
             }
             founded => founded.map(|_| candidates),
         }
@@ -180,11 +188,15 @@ impl Init {
         match self.call(address, request).await {
             Ok(Reply::Waiting(node)) => Ok(node),
             Ok(Reply::InRing { .. }) => Err(Interruption::Exists(address.to_owned())),
-            Err(failure) => Err(Failure::with_message(failure.code, format!("{address}: {}", failure.message)).into()),
+            Err(failure) => {
+                Err(Failure { message: format!("{address}: {}", failure.message).into(), ..failure }.into())
+            }
         }
     }
 
     async fn call(&self, address: &str, request: &Request) -> Result<Reply, Failure> {
+        let maybe_applied = matches!(request, Request::Found { .. });
+        let unanswered = |why: String| Failure { maybe_applied, ..unavailable(why) };
         let exchange = async {
             let stream = wire::open(address, self.tls.as_deref()).await.map_err(unavailable)?;
             let (client, connection): (node::Client, _) =
@@ -197,14 +209,14 @@ impl Init {
                 Err(error) if error.kind == capnp::ErrorKind::Unimplemented => {
                     return Ok(Reply::InRing { is_ready: true });
                 }
-                response => response.map_err(unavailable)?,
+                response => response.map_err(|error| unanswered(error.to_string()))?,
             };
             let json = decode_json_reply(response.get().and_then(|results| results.get_reply()).map_err(unavailable)?)?;
             serde_json::from_slice(&json).map_err(malformed)
         };
         Resolver::global().prefetch([address]).await;
         let timed_out = || Resolver::global().problem([address]).unwrap_or_else(|| "timed out".to_owned());
-        timeout(CALL_TIMEOUT, exchange).await.map_err(|_| unavailable(timed_out()))?
+        timeout(CALL_TIMEOUT, exchange).await.map_err(|_| unanswered(timed_out()))?
     }
 }
 
