@@ -150,7 +150,13 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
     loop {
         asked.extend(waiting.next().map(|endpoint| fetch_from(config, endpoint, until)));
         // The next endpoint is tried when one fails or is slow to respond.
-        let limit = if waiting.len() > 0 { stagger } else { connect_within(config) };
+        let limit = match (waiting.len(), &refused) {
+            (1.., _) => stagger,
+            // A frozen node must not turn the refusal into a timeout.
+            (0, Some(_)) => config.connect_timeout,
+            (0, None) => connect_within(config),
+        };
+        let is_last_wait = waiting.len() == 0 && refused.is_some();
         match timeout(limit, asked.next()).await {
             Ok(Some(Ok(answer))) if followed.is_none_or(|followed| is_same_cluster(followed, &answer.layout)) => {
                 return Ok(answer);
@@ -160,6 +166,7 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
             Ok(Some(Err(problem @ Error::Unauthenticated(_)))) => refused = Some(problem),
             Ok(Some(Err(problem))) => problems.push(problem.message().to_owned()),
             Ok(None) => break,
+            Err(_) if is_last_wait => break,
             Err(_) => {}
         }
     }
