@@ -84,16 +84,65 @@ fn length(line: &[u8]) -> Result<usize, Malformed> {
     digits.and_then(|digits| digits.parse().ok()).ok_or(Malformed("invalid length"))
 }
 
-fn inline(line: &[u8]) -> Result<Vec<Bytes>, Malformed> {
-    let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+/// Splits a line into words, with Redis's rules for quotes.
+fn inline(mut line: &[u8]) -> Result<Vec<Bytes>, Malformed> {
+    if line.contains(&0) {
+        return Err(Malformed("an inline command has a NUL byte; write it as \\x00 within double quotes"));
+    }
+    let mut words = Vec::new();
+    while let Some(start) = line.iter().position(|byte| !is_space(*byte)) {
+        line = &line[start..];
+        let bare = line.iter().take_while(|byte| !b" \t\r\n\"'".contains(byte)).count();
+        let mut word = line[..bare].to_vec();
+        line = match &line[bare..] {
+            [quote @ (b'"' | b'\''), rest @ ..] => unquote(*quote, rest, &mut word)?,
+            rest => rest,
+        };
+        words.push(Bytes::from(word));
+    }
     // A web page can make a browser post commands to a port on loopback.
     if words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")) {
         return Err(Malformed("this port does not serve HTTP"));
     }
-    if line.iter().any(|byte| matches!(byte, b'"' | b'\'')) {
-        return Err(Malformed("quotes are not supported in inline commands"));
+    Ok(words)
+}
+
+/// Appends the text up to the closing quote, which must end the word, and returns the rest.
+fn unquote<'a>(quote: u8, mut text: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Malformed> {
+    let unbalanced = Malformed("unbalanced quotes in request");
+    let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
+    loop {
+        let (byte, length) = match (quote, text) {
+            (b'"', [b'\\', b'x', high, low, ..]) => {
+                hex(high).zip(hex(low)).map_or((b'x', 2), |(high, low)| (high * 16 + low, 4))
+            }
+            (b'"', [b'\\', escaped, ..]) => (unescape(*escaped), 2),
+            (b'\'', [b'\\', b'\'', ..]) => (b'\'', 2),
+            (_, [first, rest @ ..]) if *first == quote => {
+                return if rest.first().is_none_or(|next| is_space(*next)) { Ok(rest) } else { Err(unbalanced) };
+            }
+            (_, [first, ..]) => (*first, 1),
+            (_, []) => return Err(unbalanced),
+        };
+        word.push(byte);
+        text = &text[length..];
     }
-    Ok(words.into_iter().map(Bytes::copy_from_slice).collect())
+}
+
+fn unescape(letter: u8) -> u8 {
+    match letter {
+        b'a' => 0x07,
+        b'b' => 0x08,
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        other => other,
+    }
+}
+
+/// C's `isspace`, which includes the vertical tab.
+pub(crate) fn is_space(byte: u8) -> bool {
+    byte.is_ascii_whitespace() || byte == 0x0b
 }
 
 #[cfg(test)]
@@ -136,6 +185,15 @@ mod tests {
         assert_eq!(parse(b"\r\n*0\r\n*-1\r\nGET  a\nPING\r\n", 3).unwrap(), [&["GET", "a"][..], &["PING"]]);
     }
 
+    #[test]
+    fn inline_commands_have_the_quotes_of_redis() {
+        let line = br#"SET "a b" 'c\'\n"' "" x"\x41\xZ\n\"\\" "#;
+        assert_eq!(parse(&[&line[..], b"\r\n"].concat(), 3).unwrap(), [["SET", "a b", "c'\\n\"", "", "xAxZ\n\"\\"]]);
+        for line in ["GET \"a\r\n", "GET 'a'b\r\n", "GET it's\n", "GET \"a\\\"\n", "GET a\0b\n"] {
+            assert!(parse(line.as_bytes(), 99).is_err(), "{line}");
+        }
+    }
+
     proptest! {
         #[test]
         fn requests_survive_any_fragmentation(requests in vec(vec(vec(any::<u8>(), 0..20), 1..5), 1..5), chunk in 1..40_usize) {
@@ -149,7 +207,7 @@ mod tests {
 
         #[test]
         fn any_input_has_one_result_in_bounded_memory(
-            parts in vec(select(&["*", "$", "\r\n", "\r", "\n", "0", "1", "2", "-", "9999999999", "a", " ", "*1\r\n", "$1\r\n"]), 0..40),
+            parts in vec(select(&["*", "$", "\r\n", "\r", "\n", "0", "1", "2", "-", "9999999999", "a", " ", "\"", "'", "\\", "*1\r\n", "$1\r\n"]), 0..40),
         ) {
             let bytes = parts.concat().into_bytes();
             assert_eq!(parse(&bytes, 1), parse(&bytes, 999));
