@@ -16,6 +16,19 @@ spec:
     - { name: redis, port: 6379, targetPort: redis }
     - { name: metrics, port: 9121, targetPort: metrics }
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels:
+    {{- include "quorate.labels" (list . "redis") | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "quorate.selector" (list . "redis") | nindent 6 }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -62,9 +75,15 @@ spec:
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: metrics, containerPort: 9121 }
+          livenessProbe:
+            httpGet: { path: /health/live, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           readinessProbe:
             httpGet: { path: /health/ready, port: metrics }
-            timeoutSeconds: 3
+            periodSeconds: 5
+            timeoutSeconds: 5
           resources: {{ toJson $redis.resources }}
           volumeMounts:
             {{- if .Values.tlsSecret }}

@@ -46,10 +46,18 @@ const HANDSHAKE: u8 = 0x16;
 /// The TLS state with which a process opens and accepts encrypted connections.
 pub struct Tls {
     files: TlsFiles,
-    /// True for a node, which verifies its own certificate. A client can't, because `ca` need not contain the issuer of
-    /// its certificate.
-    is_node: bool,
+    role: Role,
     state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It can't verify its own certificate, because `ca` need not contain the issuer.
+    Client,
+    /// It verifies its own certificate, and those that callers present.
+    Node,
+    /// It serves another protocol than a node's, and does not ask callers for certificates.
+    Proxy,
 }
 
 struct State {
@@ -71,25 +79,30 @@ pub enum Socket {
 impl Tls {
     /// Loads the files of a client. They must exist and match each other.
     pub fn load(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        Self::new(files, false, None)
+        Self::new(files, Role::Client, None)
+    }
+
+    /// Loads the files of a server that only accepts connections, and does not ask callers for certificates.
+    pub fn load_proxy(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
+        Self::new(files, Role::Proxy, None)
     }
 
     /// Reads the files of a node, and refuses a certificate that can never work. `peer_address` is the address at which
     /// other nodes call this one, if there are any.
     pub fn load_node(files: TlsFiles, peer_address: Option<String>) -> Result<Arc<Self>, TlsError> {
         let has_peers = peer_address.is_some();
-        let tls = Self::new(files, true, peer_address)?;
+        let tls = Self::new(files, Role::Node, peer_address)?;
         match tls.defects().into_iter().find(|defect| defect.kind.prevents_start(has_peers)) {
             Some(defect) => Err(tls.files.certificate_error(&defect)),
             None => Ok(tls),
         }
     }
 
-    fn new(files: TlsFiles, is_node: bool, peer_address: Option<String>) -> Result<Arc<Self>, TlsError> {
+    fn new(files: TlsFiles, role: Role, peer_address: Option<String>) -> Result<Arc<Self>, TlsError> {
         let file_versions = files.file_versions();
-        let loaded = Arc::new(files.load()?);
+        let loaded = Arc::new(files.load(role)?);
         let state = State { loaded, peer_address, file_versions, checked: Instant::now(), problem: None };
-        Ok(Arc::new(Self { files, is_node, state: Mutex::new(state) }))
+        Ok(Arc::new(Self { files, role, state: Mutex::new(state) }))
     }
 
     /// Updates the `peer_address` of [`Tls::load_node`], when the ring gains its second node or loses it.
@@ -162,12 +175,12 @@ impl Tls {
     }
 
     fn reload(&self, state: &mut State, file_versions: FileVersions) {
-        match self.files.load().and_then(|loaded| self.check_replacement(state, loaded)) {
+        match self.files.load(self.role).and_then(|loaded| self.check_replacement(state, loaded)) {
             Ok(loaded) => (state.loaded, state.problem) = (Arc::new(loaded), None),
             Err(error) => {
                 // The trusted CAs change even so: a bad certificate must not keep a removed CA trusted.
                 if file_versions != state.file_versions
-                    && let Ok(loaded) = self.files.load_with(state.loaded.identity.clone())
+                    && let Ok(loaded) = self.files.load_with(self.role, state.loaded.identity.clone())
                 {
                     state.loaded = Arc::new(loaded);
                 }
@@ -179,7 +192,7 @@ impl Tls {
 
     /// Refuses a node's new certificate if it has a defect that the one in use does not have.
     fn check_replacement(&self, state: &State, new: Loaded) -> Result<Loaded, TlsError> {
-        if !self.is_node {
+        if self.role != Role::Node {
             return Ok(new);
         }
         let now = UnixTime::now();

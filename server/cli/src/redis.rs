@@ -1,7 +1,7 @@
 //! `quorate redis`: runs the Redis protocol proxy. This module handles arguments and signals, and the `redis_proxy`
 //! crate does the work.
 
-use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf};
+use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::Args;
 use daemon::{log, signals::TerminationSignals};
@@ -58,6 +58,11 @@ pub struct Redis {
     #[arg(long, value_name = "IP:PORT")]
     http_listen: Option<SocketAddr>,
 
+    /// After SIGTERM, fail /health/ready but keep serving for this long, so that load balancers can move callers away.
+    /// A second signal ends the wait.
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = arguments::duration)]
+    shutdown_delay: Duration,
+
     /// Refuse further connections.
     #[arg(long, value_name = "COUNT", default_value_t = CONNECTIONS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
@@ -107,7 +112,17 @@ impl Redis {
             let Some(started) = signals.unless(Proxy::start(config)).await else { return Ok(Exit::Done) };
             let proxy = started.map_err(not_started)?;
             tracing::info!(address = %proxy.address()?, "serving the Redis protocol");
-            proxy.serve(async { tracing::info!(signal = signals.next().await, "draining") }).await;
+            let unready = proxy.unready();
+            let stop = async {
+                let signal = signals.next().await;
+                tracing::info!(signal, "draining");
+                unready();
+                // The other signals come from a terminal.
+                if signal == "SIGTERM" {
+                    signals.linger(self.shutdown_delay).await;
+                }
+            };
+            proxy.serve(stop).await;
             Ok(Exit::Done)
         })
     }
@@ -116,7 +131,7 @@ impl Redis {
 /// With the defaults of the other options.
 pub(crate) fn config(cluster: &Cluster, listen: SocketAddr, databases: BTreeMap<u16, Database>) -> Config {
     let (mut url, identity) = (cluster.url(), &cluster.identity);
-    let own_client = client::builder(url.clone(), identity).timeout(cluster.timeout);
+    let own_client = client::builder(url.clone(), identity);
     url.tls_ca = identity.tls_ca.clone().or(url.tls_ca);
     url.tls_server_name = identity.tls_server_name.clone().or(url.tls_server_name);
     Config {

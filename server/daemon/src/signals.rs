@@ -1,6 +1,6 @@
 //! The signals that trigger a graceful shutdown: SIGTERM, SIGINT and SIGHUP.
 
-use std::{fs, future::Future, io};
+use std::{fs, future::Future, io, time::Duration};
 
 use tokio::{
     select,
@@ -29,6 +29,11 @@ impl TerminationSignals {
             done = awaited => Some(done),
             _ = self.next() => None,
         }
+    }
+
+    /// Waits for load balancers to notice that a server is stopping. Another signal ends the wait.
+    pub async fn linger(&mut self, time: Duration) {
+        self.unless(tokio::time::sleep(time)).await;
     }
 
     /// Waits for the next signal and returns its name.

@@ -8,12 +8,13 @@ use std::{
 };
 
 use axum::{Router, http::StatusCode, routing::get};
+use futures_util::{StreamExt, stream};
 use prometheus_client::{
     encoding::text::encode,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
-use quorate::Client;
+use quorate::{Client, NodeIndex};
 
 use crate::reply::Reply;
 
@@ -28,6 +29,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The errors that come from the cluster, and not from a command's arguments.
 const FAILURES: [&str; 6] = ["INDOUBT", "TRYAGAIN", "OOM", "NOPERM", "NOAUTH", "WRONGPASS"];
 
+/// The refusals that are not those of one command.
+const LIMITS: [&str; 4] = ["buffers", "connect", "other", "protocol"];
+
+/// How many nodes a readiness probe pings at once: more than fail together in a cluster that still works.
+const PINGS_IN_FLIGHT: usize = 8;
+
 const CONTENT_TYPE: (&str, &str) = ("content-type", "application/openmetrics-text; version=1.0.0; charset=utf-8");
 
 type Labeled = Family<[(&'static str, String); 1], Counter>;
@@ -38,14 +45,24 @@ pub(crate) struct Metrics {
     /// Bytes buffered for requests, transactions and unread replies.
     pub(crate) buffered_bytes: Gauge,
     pub(crate) is_draining: Gauge,
-    commands: Counter,
+    pub(crate) commands: Counter,
     refusals: Labeled,
+    /// The sum of `refusals`. Prometheus sees no increase in a series that first appears with the value 1, and the names
+    /// of unknown commands can't be exported in advance.
+    refused: Counter,
     failures: Labeled,
     /// When the last refusal was logged, for each command label.
     logged: Mutex<HashMap<String, Instant>>,
 }
 
 impl Metrics {
+    pub(crate) fn new() -> Self {
+        let metrics = Self::default();
+        LIMITS.iter().for_each(|limit| drop(metrics.refusals.get_or_create(&[("command", (*limit).to_owned())])));
+        FAILURES.iter().for_each(|code| drop(metrics.failures.get_or_create(&[("code", code.to_ascii_lowercase())])));
+        metrics
+    }
+
     pub(crate) fn count(&self, command: &[u8], reply: &Reply) {
         self.commands.inc();
         self.count_errors(command, reply);
@@ -59,6 +76,7 @@ impl Metrics {
         let name = name.filter(|name| logged.len() < NAMES_MAX || logged.contains_key(name));
         let command = name.unwrap_or_else(|| "other".to_owned());
         self.refusals.get_or_create(&[("command", command.clone())]).inc();
+        self.refused.inc();
         if logged.get(&command).is_none_or(|last| last.elapsed() >= LOG_INTERVAL) {
             tracing::warn!(command, reason, "refused a command, which the caller's library may hide");
             logged.insert(command, Instant::now());
@@ -86,6 +104,7 @@ impl Metrics {
         registry.register("draining", "Whether the proxy is shutting down", self.is_draining.clone());
         registry.register("commands", "Commands that were answered", self.commands.clone());
         registry.register("refusals", "Commands that are unsupported or past a limit", self.refusals.clone());
+        registry.register("refused", "Refusals of all commands together", self.refused.clone());
         registry.register("failures", "Commands that failed in the cluster, by error code", self.failures.clone());
         let (registry, metrics) = (Arc::new(registry), Arc::clone(self));
         let scrape = async move || {
@@ -106,7 +125,7 @@ async fn is_reachable(client: &Client) -> bool {
     if let Err(error) = client.ready().await {
         return error.code() == "unauthenticated";
     }
-    let ring = client.cached_ring();
-    let pings = ring.owners(0).map(|node| Box::pin(client.ping_node(node)));
-    futures_util::future::select_ok(pings).await.is_ok()
+    let nodes = (0..).take(client.cached_ring().members.len());
+    let pings = stream::iter(nodes).map(|node| client.ping_node(NodeIndex(node))).buffer_unordered(PINGS_IN_FLIGHT);
+    pings.any(|ping| std::future::ready(ping.is_ok())).await
 }

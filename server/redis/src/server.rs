@@ -38,6 +38,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// large store may take long.
 const SCAN_CHECK: Duration = Duration::from_secs(2);
 
+/// The minimum timeout of the proxy's own client. Without a token, it needs over a second to get past a frozen node.
+const CHECK_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
 const BACKLOG: u32 = 4_096;
 
 /// A proxy that listens, but does not serve yet.
@@ -55,15 +58,16 @@ pub(crate) struct Shared {
     pub(crate) scripts: Option<Rc<Scripts>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) last_id: Cell<u64>,
-    tls: Option<Arc<Tls>>,
+    pub(crate) tls: Option<Arc<Tls>>,
 }
 
 impl Proxy {
     /// Starts the proxy. Fails with [`io::ErrorKind::InvalidInput`] if trying again will not help.
     pub async fn start(config: Config) -> io::Result<Self> {
         let invalid = |error: String| io::Error::new(io::ErrorKind::InvalidInput, error);
-        let tls = config.tls.clone().map(Tls::load).transpose().map_err(|error| invalid(error.to_string()))?;
-        let client = config.own_client.clone().name(CLIENT_NAME).lazy().map_err(|error| invalid(error.to_string()))?;
+        let tls = config.tls.clone().map(Tls::load_proxy).transpose().map_err(|error| invalid(error.to_string()))?;
+        let builder = config.own_client.clone().name(CLIENT_NAME).timeout(config.timeout.max(CHECK_TIMEOUT_MIN));
+        let client = builder.lazy().map_err(|error| invalid(error.to_string()))?;
         match client.ready().await {
             Ok(()) => check_buckets(&client, &config).await.map_err(invalid)?,
             Err(error) if error.code() == "unauthenticated" => {
@@ -74,7 +78,7 @@ impl Proxy {
         let scripts = config.has_scripts.then(Scripts::new).transpose();
         let scripts = scripts.map_err(|error| io::Error::other(error.to_string()))?.map(Rc::new);
         let (listener, http_listener) = (listen(config.listen)?, config.http_listen.map(listen).transpose()?);
-        let metrics = Arc::<Metrics>::default();
+        let metrics = Arc::new(Metrics::new());
         let users = Users::new(Arc::clone(&metrics));
         let shared = Shared { config, users, scripts, metrics, last_id: Cell::new(0), tls };
         // If that is refused, each caller needs a token.
@@ -86,7 +90,13 @@ impl Proxy {
         self.listener.local_addr()
     }
 
-    /// Serves until `stop` completes. Then it answers the commands that it has begun, and closes the connections.
+    /// Returns a function that makes readiness probes fail from then on, while the proxy keeps serving.
+    pub fn unready(&self) -> impl Fn() + use<> {
+        let is_draining = self.shared.metrics.is_draining.clone();
+        move || _ = is_draining.set(1)
+    }
+
+    /// Serves until `stop` completes. Then it answers the commands that it has received, and closes the connections.
     pub async fn serve(self, stop: impl Future<Output = ()>) {
         let Self { listener, http_listener, client, shared } = self;
         let (tasks, (draining, _)) = (LocalSet::new(), watch::channel(false));
@@ -128,8 +138,6 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let bind = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
-        // Accepted connections inherit it. Otherwise those of vanished machines would count against the limit forever.
-        socket.set_keepalive(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
     };
@@ -154,6 +162,8 @@ async fn accept(listener: TcpListener, shared: &Rc<Shared>, draining: &watch::Se
             }
             continue;
         }
+        // This fails only if the caller has already gone.
+        drop(wire::tune(&stream));
         shared.metrics.connections.inc();
         let (shared, draining) = (Rc::clone(shared), draining.subscribe());
         spawn_local(async move {
@@ -165,7 +175,6 @@ async fn accept(listener: TcpListener, shared: &Rc<Shared>, draining: &watch::Se
 }
 
 async fn serve_one(stream: TcpStream, shared: &Rc<Shared>, draining: watch::Receiver<bool>) -> io::Result<()> {
-    stream.set_nodelay(true)?;
     let is_trusted = shared.config.is_insecure || stream.peer_addr()?.ip().to_canonical().is_loopback();
     let socket = match &shared.tls {
         Some(tls) => timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream))).await??.0,

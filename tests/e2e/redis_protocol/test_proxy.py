@@ -198,7 +198,7 @@ def test_requests_replies_and_connections_are_bounded(cluster, proxy, call):
 
 
 def test_a_write_in_doubt_gets_an_error_and_sigterm_waits_for_replies(cluster):
-    with Proxy(cluster.endpoints, *DATABASES, timeout="3s") as proxy, proxy.connect() as call:
+    with Proxy(cluster.endpoints, *DATABASES, "--shutdown-delay=0s", timeout="3s") as proxy, proxy.connect() as call:
         assert proxy.fetch("/health/ready") == "ready\n"
         wait_until(lambda: call("SET", "k", 1) == "OK")
         with cluster.nodes[0].frozen():

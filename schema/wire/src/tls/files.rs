@@ -18,6 +18,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::{
+    Role,
     certificate::{self, Certificate},
     explain,
 };
@@ -76,18 +77,18 @@ impl TlsFiles {
         paths.into_iter().flatten().map(version).collect()
     }
 
-    pub(super) fn load(&self) -> Result<Loaded, TlsError> {
+    pub(super) fn load(&self, role: Role) -> Result<Loaded, TlsError> {
         let identity = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => Some(Arc::new(identity(certificate, key)?)),
             (None, None) => None,
             (Some(_), None) => return Err(TlsError("a certificate was given without its private key".to_owned())),
             (None, Some(_)) => return Err(TlsError("a private key was given without its certificate".to_owned())),
         };
-        self.load_with(identity)
+        self.load_with(role, identity)
     }
 
     /// Reads only the trusted CAs.
-    pub(super) fn load_with(&self, identity: Option<Arc<Identity>>) -> Result<Loaded, TlsError> {
+    pub(super) fn load_with(&self, role: Role, identity: Option<Arc<Identity>>) -> Result<Loaded, TlsError> {
         let trusted = certificates(&self.ca)?;
         let mut roots = RootCertStore::empty();
         for certificate in &trusted {
@@ -100,27 +101,33 @@ impl TlsFiles {
             .build()
             .map_err(|error| unusable(&self.ca, &error))?;
         let server =
-            identity.as_deref().map(|identity| self.server(&provider, &client_verifier, identity)).transpose()?;
+            identity.as_deref().map(|identity| self.server(role, &provider, &client_verifier, identity)).transpose()?;
         let client = self.client(provider, Arc::clone(&roots), identity.as_deref())?;
         Ok(Loaded { client, server, identity, roots, client_verifier, trusted, chain: OnceLock::new() })
     }
 
     fn server(
         &self,
+        role: Role,
         provider: &Arc<CryptoProvider>,
         verifier: &Arc<dyn ClientCertVerifier>,
         identity: &Identity,
     ) -> Result<Arc<ServerConfig>, TlsError> {
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider));
         let builder = builder.with_protocol_versions(&[&TLS13]).map_err(|error| TlsError(error.to_string()))?;
-        let builder = builder.with_client_cert_verifier(Arc::clone(verifier));
+        let (builder, protocols) = match role {
+            Role::Proxy => (builder.with_no_client_auth(), Vec::new()),
+            // For HTTP callers; Cap'n Proto callers do not use ALPN.
+            Role::Client | Role::Node => {
+                (builder.with_client_cert_verifier(Arc::clone(verifier)), vec![b"h2".to_vec(), b"http/1.1".to_vec()])
+            }
+        };
         let config = builder.with_single_cert(identity.certificates.clone(), identity.key.clone_key());
         let mut config = config.map_err(|error| self.mismatch(&error))?;
         // A resumed session skips verification and yields new tickets, so an expired certificate would work for ever.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        // For HTTP callers; Cap'n Proto callers do not use ALPN.
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.alpn_protocols = protocols;
         Ok(Arc::new(config))
     }
 

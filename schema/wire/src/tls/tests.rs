@@ -137,7 +137,7 @@ fn a_host_is_named_as_in_its_certificate() {
 
 #[test]
 fn neither_side_resumes_a_session() {
-    let loaded = Folder::new(SOUND).files().load().unwrap();
+    let loaded = Folder::new(SOUND).files().load(super::Role::Node).unwrap();
     let (client, server) = (loaded.client, loaded.server.unwrap());
     let second = |client: &Arc<ClientConfig>, server: &Arc<ServerConfig>| {
         handshake(client, server);
@@ -231,7 +231,7 @@ fn a_chain_in_any_order_is_followed_to_its_own_root_and_expires_with_its_interme
     let chain = tls.chain();
     assert_eq!(chain[2].expires, SystemTime::from(date_time_ymd(3500, 1, 1)));
 
-    let (loaded, expiry) = (folder.files().load().unwrap(), chain[1].expires);
+    let (loaded, expiry) = (folder.files().load(super::Role::Node).unwrap(), chain[1].expires);
     let at = |time: SystemTime| {
         let now = UnixTime::since_unix_epoch(time.duration_since(SystemTime::UNIX_EPOCH).unwrap());
         defects::find(&loaded, &folder.files(), None, now).first().map(|defect| defect.kind)

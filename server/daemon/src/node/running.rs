@@ -122,12 +122,7 @@ fn run_once<B>(
     tracing::info!(target: LOG, why, "stopping");
     if let Some(time) = view.time_to_leave().filter(|_| !*failed.borrow() && !view.is_rejoining()) {
         view.leave();
-        runtime.block_on(async {
-            tokio::select! {
-                () = tokio::time::sleep(time) => {}
-                _ = signals.next() => {}
-            }
-        });
+        runtime.block_on(signals.linger(time));
     }
     lifecycle.drain();
     let is_forced = runtime.block_on(async {

@@ -12,6 +12,10 @@ use crate::{
 /// The release whose commands are imitated. Rails and Symfony choose features by it.
 const REDIS_VERSION: &str = "7.2.0";
 
+/// The sections of `INFO` that describe the data. Left empty, they would mean that there is none, and filling them takes
+/// a scan, which is too costly for a command that monitors repeat.
+const SECTIONS_REFUSED: [&str; 3] = ["keyspace", "keysizes", "memory"];
+
 const NAME_BYTES_MAX: usize = 256;
 
 impl Session {
@@ -81,11 +85,20 @@ impl Session {
     }
 
     pub(super) fn info(&self, asked: &[Bytes]) -> Reply {
-        let (version, connections) = (env!("CARGO_PKG_VERSION"), self.shared.metrics.connections.get());
+        if let Some(section) = SECTIONS_REFUSED.iter().find(|section| asked.iter().any(|it| is(it, section))) {
+            return refusal(format!(
+                "INFO has no section {section}, because the proxy holds no data; count keys with DBSIZE, or run quorate \
+                 bucket list"
+            ));
+        }
+        let (version, metrics) = (env!("CARGO_PKG_VERSION"), &self.shared.metrics);
+        let (connections, accepted, commands) =
+            (metrics.connections.get(), self.shared.last_id.get(), metrics.commands.get());
         let sections = [
             ("Server", format!("redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\nquorate_version:{version}")),
             ("Clients", format!("connected_clients:{connections}")),
             ("Persistence", "loading:0".to_owned()),
+            ("Stats", format!("total_connections_received:{accepted}\r\ntotal_commands_processed:{commands}")),
             ("Replication", "role:master\r\nconnected_slaves:0".to_owned()),
             ("Cluster", "cluster_enabled:0".to_owned()),
         ];
