@@ -28,6 +28,7 @@ mod manifest;
 mod prune;
 mod repository;
 mod restore;
+mod s3_error;
 mod scrub;
 mod segment;
 #[cfg(test)]

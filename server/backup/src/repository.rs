@@ -12,12 +12,13 @@ use std::{
 use admin::AdminError;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::{ObjectMeta, ObjectStoreExt, PutPayload, client::HttpError, path::Path};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, client::HttpError, path::Path};
 
 use crate::{
     FULL, Key, Result, compute, damaged, folder,
     location::{Location, explain},
     random,
+    s3_error::S3Error,
 };
 
 pub(crate) const MANIFESTS: &str = "manifests";
@@ -70,16 +71,17 @@ impl Repository {
             let written = compute(move || Ok(folder::put(&root, &name, &content))).await?;
             return written.map_err(|error| self.failed("write to", &error));
         }
-        loop {
-            let has_checksum = self.needs_checksums.get();
-            let store = self.location.checksummed.as_ref().filter(|_| has_checksum).unwrap_or(&self.location.store);
-            match self.retry(async || store.put(&path, payload.clone()).await).await {
-                Err(error) if !has_checksum && says(&error, &["md5", "checksum", "object lock"]) => {
-                    self.needs_checksums.set(true)
+        let put = async |store: &dyn ObjectStore| self.retry(async || store.put(&path, payload.clone()).await).await;
+        let stored = match &self.location.checksummed {
+            Some(checksummed) if self.needs_checksums.get() => put(checksummed).await,
+            checksummed => match (put(&self.location.store).await, checksummed) {
+                (Err(error), Some(checksummed)) if S3Error::of(&error).is_some_and(|it| it.may_need_checksum()) => {
+                    put(checksummed).await.inspect(|_| self.needs_checksums.set(true))
                 }
-                stored => return stored.map(drop).map_err(|error| self.failed("write to", &error)),
-            }
-        }
+                (stored, _) => stored,
+            },
+        };
+        stored.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
     /// An object, or its first `bytes`.
@@ -102,7 +104,7 @@ impl Repository {
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         match self.retry(async || self.location.store.delete(&name.into()).await).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) if says(&error, &["object lock", "objectlock", "retention", "worm", "immutable"]) => {
+            Err(error) if S3Error::of(&error).is_some_and(|it| it.is_retained()) => {
                 Err(AdminError { code: RETAINED, ..self.failed("delete from", &error) })
             }
             Err(error) => Err(self.failed("delete from", &error)),
@@ -139,10 +141,7 @@ impl Repository {
         match causes.find_map(|cause| cause.downcast_ref::<HttpError>()) {
             // An endpoint that has never responded is probably the wrong one.
             Some(_) => self.has_responded.get(),
-            None => {
-                let is_busy = |status: &&str| response(error).starts_with(*status);
-                ["408", "429", "500", "502", "503", "504"].iter().any(is_busy) || says(error, &["requesttimeout"])
-            }
+            None => S3Error::of(error).is_some_and(|it| it.is_transient()),
         }
     }
 
@@ -158,17 +157,7 @@ impl Repository {
 fn is_full(error: &(dyn Error + 'static)) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
-        || response(error).starts_with("507")
-        || says(error, &["quota", "storagefull", "storage cap", "cap_exceeded"])
-}
-
-/// The status and body of an error response, in lowercase. The library exposes them only in its message.
-fn response(error: &dyn Error) -> String {
-    error.to_string().split_once("status code: ").map(|(_, rest)| rest.to_ascii_lowercase()).unwrap_or_default()
-}
-
-fn says(error: &dyn Error, phrases: &[&str]) -> bool {
-    phrases.iter().any(|phrase| response(error).contains(phrase))
+        || S3Error::of(error).is_some_and(|it| it.is_full())
 }
 
 /// Names are never reused, so a delayed write or delete can't hit an object of a later backup.

@@ -114,6 +114,19 @@ def test_object_lock_gets_checksums_and_postpones_pruning(s3, command):
     assert command("backup prune --keep 1", LOCATION)["removed"] == ids[:1]
 
 
+@pytest.mark.parametrize("prefix", ["long-retention", "bookworm", "quota"])
+def test_a_denied_delete_fails_whatever_the_location_is_called(s3, command, prefix):
+    def deny(request):
+        body = f"<Error><Code>AccessDenied</Code><Message>Not authorized on {request.path}</Message></Error>"
+        return request.command == "DELETE" and "/locks/" not in request.path and (403, body.encode())
+
+    s3.refuse = deny
+    for _ in range(2):
+        command("backup create --full", f"{LOCATION}/{prefix}")
+    error = command.run("backup prune --keep 1", f"{LOCATION}/{prefix}", code=1)
+    assert "AccessDenied" in error and "add space" not in error
+
+
 def test_a_full_backup_that_fills_the_storage_blocks_neither_pruning_nor_increments(s3, command):
     command("backup create", LOCATION)
     for line in ("backup prune --keep 1", "backup create"):
