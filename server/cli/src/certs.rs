@@ -2,9 +2,9 @@
 //! too.
 
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -19,6 +19,7 @@ use super::{
     arguments,
     exit::{CommandError, Exit},
     output,
+    output_file::{self, PRIVATE, PUBLIC},
 };
 
 /// Certificates are backdated by this much, because clocks differ and a certificate is used as soon as it is issued.
@@ -186,7 +187,7 @@ impl CertificateOptions {
         }
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
         made.map_err(|error| CommandError::file("create the directory", &self.dir, &error))?;
-        let files = [(format!("{name}.key"), key, 0o600), (format!("{name}.crt"), certificate, 0o644)];
+        let files = [(format!("{name}.key"), key, PRIVATE), (format!("{name}.crt"), certificate, PUBLIC)];
         let exists = |(file, ..): &&(String, &str, u32)| self.dir.join(file).exists();
         if let Some((file, ..)) = files.iter().find(exists).filter(|_| !self.renew) {
             let message = format!("{} already exists; nothing was written", self.dir.join(file).display());
@@ -194,9 +195,16 @@ impl CertificateOptions {
                 CommandError::usage(message).next("use --renew to replace it, or --dir to choose another directory")
             );
         }
+        // Both are written before either is renamed, so that a full disk can't separate a key from its certificate.
+        let mut staged = Vec::new();
         for (file, content, mode) in files {
             let path = self.dir.join(&file);
-            write(&path, content, mode).map_err(|error| CommandError::file("write", &path, &error))?;
+            let new = output_file::stage(&path, content.as_bytes(), mode);
+            let new = new.and_then(|new| new.as_file().sync_all().map(|()| new));
+            staged.push((new.map_err(|error| CommandError::file("write", &path, &error))?, path));
+        }
+        for (new, path) in staged {
+            new.persist(&path).map_err(|failure| CommandError::file("write", &path, &failure.error))?;
         }
         Ok(())
     }
@@ -235,17 +243,6 @@ fn new(name: &str, hosts: Vec<String>, valid: Duration) -> Result<(KeyPair, Cert
     parameters.not_after = (now + valid).into();
     // The default, P-384, makes a handshake several times as expensive.
     Ok((KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?, parameters))
-}
-
-/// Replaces a file atomically, so that a concurrent reader sees either the old or the new contents.
-fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
-    // Key and certificate must not share it: a file that an interrupted run has left keeps its permissions.
-    let mut unfinished = path.as_os_str().to_owned();
-    unfinished.push(".new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
-    file.write_all(content.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)
 }
 
 fn failed(error: rcgen::Error) -> CommandError {

@@ -34,7 +34,7 @@ const MEANINGS: [(Exit, &str); 11] = [
     (Exit::Usage, "invalid command line or configuration"),
     (Exit::NotFound, "the key has no value"),
     (Exit::Siblings, "the key has siblings (concurrent values)"),
-    (Exit::Different, "differences were found, or some records were refused"),
+    (Exit::Different, "differences were found, records were refused, or the input is incomplete"),
     (Exit::Unavailable, "too few nodes responded and nothing was written; safe to retry"),
     (Exit::MaybeApplied, "a write failed but may have been applied; read before retrying"),
     (Exit::Refused, "the cluster refused the request; do not retry it unchanged"),

@@ -3,6 +3,7 @@
 mod bulk;
 mod changes;
 mod collisions;
+mod completeness;
 mod dump;
 mod get;
 mod group_hints;
@@ -15,7 +16,6 @@ mod load;
 mod lock;
 mod pipeline;
 mod prefix;
-mod private_file;
 mod put;
 mod source;
 mod state;

@@ -34,6 +34,7 @@ pub mod kv;
 pub mod local;
 pub mod node;
 pub mod output;
+mod output_file;
 pub mod progress;
 pub mod reap;
 pub mod redis;

@@ -13,6 +13,7 @@
 
 mod clock;
 mod decode;
+mod dump_mark;
 mod elements;
 mod exports;
 mod input;
@@ -31,6 +32,7 @@ use std::io;
 
 pub use clock::use_clock;
 pub use decode::text;
+pub use dump_mark::DumpMark;
 pub use input::{Input, Records};
 pub use record::{Record, Value, decode_base64};
 
@@ -64,6 +66,10 @@ pub struct Origin {
     pub digest: Option<u64>,
     /// A message for the user about the record's conversion.
     pub note: Option<String>,
+    /// Set if it is the first or the last record of a dump.
+    pub dump_mark: Option<DumpMark>,
+    /// True for Quorate's own JSON records, whose order defines which record of a key wins.
+    pub is_own_format: bool,
 }
 
 /// Appended to error advice that, if followed alone, could give several records the same key.

@@ -31,7 +31,7 @@ use serde::{Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
 use crate::{
-    GROUP_ADVICE, Options, Origin, VALUE_BYTES_MAX, exports,
+    DumpMark, GROUP_ADVICE, Options, Origin, VALUE_BYTES_MAX, exports,
     json::{self, Members},
     readable, sort_key,
 };
@@ -86,6 +86,7 @@ impl Record {
     }
 
     pub(crate) fn read_with_origin(text: &[u8], options: &Options, origin: &mut Origin) -> Result<Self, String> {
+        origin.dump_mark = DumpMark::of(text);
         let members = json::members(text).map_err(|error| match std::str::from_utf8(text) {
             Ok(_) => format!("not a record: {error}"),
             Err(_) => not_utf8(text),
@@ -94,6 +95,7 @@ impl Record {
             return record
                 .inspect(|record| _ = origin.digest.get_or_insert_with(|| exports::digest(&record.values[0].bytes)));
         }
+        origin.is_own_format = options.key_field.is_none();
         match &options.key_field {
             Some(key) => Self::from_chosen_fields(&members, key, options),
             None => Self::of(&members),
@@ -190,6 +192,11 @@ impl Record {
 
     /// Reads an object of another format; the user has named the field with its key.
     fn from_chosen_fields(members: &Members<'_>, key: &str, options: &Options) -> Result<Self, String> {
+        let chosen = [&options.key_field, &options.value_field, &options.group_field, &options.expires_field];
+        let is_repeated = |wanted: &&String| members.iter().filter(|(name, _)| name == *wanted).count() > 1;
+        if let Some(name) = chosen.into_iter().flatten().find(is_repeated) {
+            return Err(format!("the field `{name}` appears twice"));
+        }
         let field = |wanted: &str| {
             let found = members.iter().find(|(name, _)| name == wanted).map(|(_, raw)| *raw);
             found.ok_or_else(|| format!("the field `{wanted}` is missing"))

@@ -17,8 +17,9 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn sorted_lines(text: &str) -> BTreeSet<&str> {
-    text.lines().collect()
+/// The lines, without the white space that marks a dump's first and last record.
+fn sorted_lines(text: &str) -> BTreeSet<String> {
+    text.lines().map(|line| format!("{}}}", line.strip_suffix('}').unwrap().trim_end())).collect()
 }
 
 #[test]
@@ -94,7 +95,7 @@ fn dumps_carry_states_exactly_or_as_their_content() {
     let pipe = |line: &str, input: &str| run_with(cluster.command(&words(line)), input.as_bytes());
     // A load counts the remaining time anew.
     let timeless = |text: &str| -> BTreeSet<String> {
-        text.lines().map(|line| line.split(",\"expires_unix_ms").next().unwrap().to_owned()).collect()
+        sorted_lines(text).iter().map(|line| line.split(",\"expires_unix_ms").next().unwrap().to_owned()).collect()
     };
     print("kv counter add tea 40");
     for _ in 0..2 {

@@ -18,8 +18,9 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn sorted_lines(text: &str) -> BTreeSet<&str> {
-    text.lines().collect()
+/// The lines, without the white space that marks a dump's first and last record.
+fn sorted_lines(text: &str) -> BTreeSet<String> {
+    text.lines().map(|line| format!("{}}}", line.strip_suffix('}').unwrap().trim_end())).collect()
 }
 
 #[test]

@@ -407,30 +407,9 @@ fn a_load_that_was_killed_or_interrupted_goes_on_where_it_was() {
     cluster.run_on(&["kv", "verify"], &[&path]).expect(0);
 
     // A state of another file is not followed.
-    fs::write(&state, json!({"offset": 10, "line": 1, "fingerprint": "0", "refused": 0}).to_string()).unwrap();
+    let other = json!({"options": [], "offset": 10, "line": 1, "fingerprint": "0", "refused": 0});
+    fs::write(&state, other.to_string()).unwrap();
     cluster.run_on(&["kv", "load", "--resume"], &[&path]).expect(2);
-}
-
-#[test]
-fn a_dump_that_was_cut_off_goes_on_where_it_was() {
-    let (cluster, folder) = (Cluster::start(1), tempfile::tempdir().unwrap());
-    cluster.run_on(&["kv", "load"], &[records(folder.path(), 2_000)]).expect(0);
-    let dump = folder.path().join("dump.jsonl");
-    cluster.run_on(&["kv", "dump", "--to"], &[&dump]).expect(0);
-    let whole = fs::read(&dump).unwrap();
-
-    // As a kill would leave it: a state from the middle, and half a line behind the place it names.
-    let lines: Vec<&[u8]> = whole.split_inclusive(|byte| *byte == b'\n').collect();
-    let written: usize = lines[..700].iter().map(|line| line.len()).sum();
-    let last: Value = serde_json::from_slice(lines[699]).unwrap();
-    let last = dynamo::ident::StoreKey::of(b"default", last["key"].as_str().unwrap().as_bytes());
-    let state = json!({"last": format!("{last:?}"), "bytes": written, "records": 700});
-    fs::write(folder.path().join("dump.jsonl.dump-state"), state.to_string()).unwrap();
-    fs::write(&dump, &whole[..written + 5]).unwrap();
-    let ran = cluster.run_on(&["kv", "dump", "--resume", "--to"], &[&dump]).expect(0);
-    assert!(ran.err.contains("2,000 keys"), "{}", ran.err);
-    assert_eq!(fs::read(&dump).unwrap(), whole);
-    assert!(!folder.path().join("dump.jsonl.dump-state").exists());
 }
 
 #[test]

@@ -56,14 +56,6 @@ def test_segments_divide_a_listing_a_scan_and_a_dump_alike(cluster: Cluster) -> 
     assert field("key", command(cluster, "kv", "dump", "--segment", "2/3")) == parts[2]
 
 
-def test_a_dump_is_not_resumed_with_another_segment(cluster: Cluster, tmp_path: Path) -> None:
-    state = {"last": "", "bytes": 0, "records": 0, "segment": NARROW}
-    (tmp_path / "part.dump-state").write_text(json.dumps(state))
-    resume = ("kv", "dump", "--to", tmp_path / "part", "--resume")
-    assert f"--segment {NARROW}" in command(cluster, *resume, code=2)
-    command(cluster, *resume, "--segment", NARROW)
-
-
 def test_a_watch_of_a_segment_has_its_changes_and_a_token_of_its_own(cluster: Cluster) -> None:
     inside, outside = (field("key", get(cluster, f"keys?segment={segment}")) for segment in (NARROW, "8/256"))
     (whole,) = field("next", get(cluster, "changes?timeout=1ms"))

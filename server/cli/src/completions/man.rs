@@ -8,6 +8,8 @@ use clap_mangen::{
     roff::{Roff, roman},
 };
 
+use crate::output_file::{self, PUBLIC};
+
 /// Writes `quorate.1`, `quorate-kv.1`, `quorate-kv-get.1` and so on.
 pub(super) fn write_pages(command: Command, directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
@@ -31,6 +33,6 @@ fn write_tree(command: &Command, directory: &Path) -> io::Result<()> {
         }
         roff.to_writer(&mut page)?;
     }
-    fs::write(directory.join(man.get_filename()), page)?;
+    output_file::replace(&directory.join(man.get_filename()), &page, PUBLIC)?;
     command.get_subcommands().filter(|child| !child.is_hide_set()).try_for_each(|child| write_tree(child, directory))
 }

@@ -3,7 +3,7 @@
 
 use std::{
     env, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -12,13 +12,17 @@ use clap::Args;
 use dynamo::hlc;
 use import::{Record, Value};
 
-use super::pipeline::{NotDone, StopSignal, interrupted};
+use super::{
+    pipeline::{NotDone, StopSignal, interrupted},
+    source::Files,
+};
 use crate::{
-    arguments,
-    client::{Error, clock_now},
+    arguments::{self, Cluster},
+    client::{self, Error, clock_now},
     encoding::in_shell,
     exit::{CommandError, Exit},
     output::{self, Output},
+    output_file,
 };
 
 /// Arguments of commands on many records.
@@ -35,6 +39,37 @@ pub(super) struct Bulk {
     /// Write the line number and reason for each refused record to this file, as JSON lines.
     #[arg(long, value_name = "FILE")]
     pub(super) rejects: Option<PathBuf>,
+
+    /// Exit with 0 even if the input is known to lack records, such as an unfinished dump or export or a stale Redis
+    /// replica, or if rows replace different ones with the same key.
+    #[arg(long)]
+    pub(super) allow_incomplete: bool,
+}
+
+impl Bulk {
+    /// Fails if standard output, `--rejects` or one of the other `outputs` would overwrite an input.
+    pub(super) fn check_outputs(
+        &self,
+        mut outputs: Vec<(&str, PathBuf)>,
+        files: &Files,
+        cluster: &Cluster,
+    ) -> Result<(), CommandError> {
+        outputs.insert(0, ("standard output", "-".into()));
+        outputs.extend(self.rejects.iter().flat_map(|path| output_file::files_of("--rejects", path)));
+        let credentials = credential_files(cluster);
+        let inputs: Vec<&Path> = files.paths().chain(credentials.iter().map(PathBuf::as_path)).collect();
+        output_file::check_distinct(&outputs, &inputs)
+    }
+}
+
+/// The files that a command reads in order to connect.
+pub(super) fn credential_files(cluster: &Cluster) -> Vec<PathBuf> {
+    let (identity, url) = (&cluster.identity, cluster.url());
+    let options = [&identity.tls_ca, &identity.tls_certificate, &identity.tls_key, &identity.token_file];
+    let variables = ["QUORATE_CLUSTER_SECRET_FILE", "QUORATE_CONFIG"].map(client::variable);
+    let secrets = variables.into_iter().chain([identity.secret_file.clone()]).flatten().map(PathBuf::from);
+    let in_url = [&url.tls_ca, &url.tls_certificate, &url.tls_key];
+    options.into_iter().chain(in_url).flatten().cloned().chain(secrets).collect()
 }
 
 /// Builds a value for a record in a file. `expires` is its expiry as a hybrid logical clock, or 0 for none.

@@ -1,13 +1,12 @@
 //! `quorate kv dump`: writes every key and value as JSON lines that `kv load` reads. An interrupted dump can be
-//! resumed.
+//! resumed. Only a complete dump replaces the output file, and only its last record has the mark that `kv load` expects.
 //!
 //! With `--data`, it reads a stopped node's data directory without starting the node. A node that ran separately from
 //! its ring, or that its peers reject, must not be restarted, but may hold the only copy of writes that it
 //! acknowledged.
 
 use std::{
-    fs::File,
-    io::{self, BufWriter, Seek, SeekFrom, Write},
+    io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -25,15 +24,14 @@ use dynamo::{
     segment::Segment,
 };
 use futures_util::StreamExt;
-use import::{Record, Value};
+use import::{DumpMark, Record, Value};
 use serde::{Deserialize, Serialize};
 use store::{OpenError, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, Store, StoreConfig};
 
 use super::{
     bulk::{self, RetryPolicy},
     pipeline::{self, StopSignal},
-    private_file,
-    state::StateFile,
+    state::{self, StateFile, flag, option},
     unreplicated,
 };
 use crate::{
@@ -42,10 +40,18 @@ use crate::{
     encoding::{self, Encoding},
     exit::{CommandError, Exit},
     output,
+    output_file::{self, OutputFile},
     progress::{Progress, Unit},
 };
 
 const STATE_SUFFIX: &str = ".dump-state";
+
+/// How a record's line ends. A mark goes before it.
+const RECORD_END: &[u8] = b"}\n";
+
+/// Written to a stream if a dump fails before its first record, because an empty dump is a complete one. Every release
+/// refuses to load it.
+const FAILURE_LINE: &[u8] = b"{\"key\":null,\"value\":null,\"error\":\"the dump failed\"}\n";
 
 /// Export all keys and values as JSON lines.
 #[derive(Debug, Args)]
@@ -53,6 +59,9 @@ const STATE_SUFFIX: &str = ".dump-state";
     after_help = "The output has one line per key and can be read by `quorate kv load`. Siblings are listed under \
         \"values\", values with a TTL have \"expires_unix_ms\", and the items of groups have \"group\". Keys are \
         listed and read at the same consistency level.
+
+A file is written as FILE.partial, and replaces FILE when the dump is complete. `kv load` and `kv verify` exit with \
+        code 5 if a dump is unfinished or has lost lines.
 
 Without --level, a dump reads from a majority of the owners (or all of them, if a bucket writes to fewer than a \
         majority) and waits for pending hints to be delivered. If that takes longer than --wait-timeout, it fails \
@@ -68,7 +77,7 @@ Examples:
   quorate kv dump --bucket carts | gzip > carts.jsonl.gz"
 )]
 pub struct Dump {
-    /// Output file. Default: standard output.
+    /// Output file or pipe. Default: -, for standard output.
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
 
@@ -98,7 +107,7 @@ pub struct Dump {
     #[arg(long)]
     readable: bool,
 
-    /// Resume an interrupted dump to the same file.
+    /// Resume an interrupted dump to the same file, with the same options.
     #[arg(long, requires = "to")]
     resume: bool,
 
@@ -122,31 +131,72 @@ const RECORDS_PER_BATCH: usize = 128;
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct DumpState {
     /// The store key of the last key that was written, in hexadecimal digits; empty before the first. Keys come in the
     /// order of store keys, which no change of the ring alters.
     last: String,
-    /// The length of the file at that point. What follows it is cut off and written again.
+    /// The length of the file at that point, without the last record's end. What follows is cut off and written again.
     bytes: u64,
     records: u64,
-    /// Absent for the whole key space.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    segment: Option<String>,
+    #[serde(default)]
+    cluster: String,
 }
 
 impl Dump {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        match &self.data {
-            Some(directory) => self.dump_kept(directory),
-            None => client::block_on(self.dump()),
+        let to = self.to.as_deref().unwrap_or(Path::new("-"));
+        let state_path = output_file::with_suffix(to, STATE_SUFFIX);
+        self.check_output(to, &state_path)?;
+        let mut out = Output { file: OutputFile::open(to)?, bytes: 0, records: 0, is_broken: false, line: Vec::new() };
+        let state_file = out.file.partial().map(|_| StateFile::new(state_path, self.choices()));
+        let ended = match &self.data {
+            _ if self.resume && state_file.is_none() => {
+                Err(CommandError::usage("only a dump to a regular file can be resumed"))
+            }
+            Some(directory) => self.dump_kept(directory, &mut out, state_file.as_ref()),
+            None => client::block_on(self.dump(&mut out, state_file.as_ref())),
+        };
+        // The first error is the one to report.
+        ended.inspect_err(|_| drop(out.abandon()))
+    }
+
+    /// Fails if the dump would replace a file that the command reads.
+    fn check_output(&self, to: &Path, state_path: &Path) -> Result<(), CommandError> {
+        let mut outputs = output_file::files_of("the output", to);
+        outputs.push(("the state file", state_path.to_owned()));
+        let credentials = bulk::credential_files(&self.cluster);
+        output_file::check_distinct(&outputs, &credentials.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
+        let directory = self.data.as_ref().and_then(|directory| directory.canonicalize().ok());
+        match directory.zip(to.canonicalize().ok()) {
+            Some((directory, file)) if file.starts_with(&directory) => {
+                let message = format!("{} is a file of the data directory; nothing was done", to.display());
+                Err(CommandError::usage(message).next("write to another file"))
+            }
+            _ => Ok(()),
         }
     }
 
+    /// The options that a resumed dump must repeat.
+    fn choices(&self) -> impl Iterator<Item = Option<String>> {
+        let options = [
+            option("--bucket", self.bucket.as_ref()),
+            option("--prefix", Some(&self.prefix).filter(|prefix| !prefix.is_empty())),
+            option("--segment", self.segment.filter(|segment| !segment.is_whole())),
+            flag("--readable", self.readable),
+        ];
+        options.into_iter().chain(state::consistency_options(&self.replicas))
+    }
+
     /// Writes the records of a data directory.
-    fn dump_kept(&self, directory: &Path) -> Result<Exit, CommandError> {
+    fn dump_kept(
+        &self,
+        directory: &Path,
+        out: &mut Output,
+        state_file: Option<&StateFile>,
+    ) -> Result<Exit, CommandError> {
         let connection = self.unreplicated.then(|| client::block_on(client::connect(&self.cluster))).transpose()?;
-        let (mut out, mut written, now) = (self.output(&DumpState::default())?, 0_u64, client::clock_now());
+        let now = client::clock_now();
+        out.start(&DumpState::default(), state_file)?;
         let unreadable = read(directory, self.segment.unwrap_or_default(), |mut batch| {
             batch.retain(|stored| {
                 let name = KeyName::of(str::from_utf8(&stored.bucket).unwrap_or_default(), &stored.key);
@@ -159,65 +209,74 @@ impl Dump {
             for mut record in batch.into_iter().filter_map(|stored| live(stored, now)) {
                 record.bucket = record.bucket.filter(|bucket| bucket != BUCKET_DEFAULT);
                 record.is_readable = self.readable;
-                record.write(&mut out)?;
-                written += 1;
+                out.write(&record)?;
             }
             Ok(())
         })?;
-        out.flush()?;
+        if unreadable > 0 {
+            let (skipped, written) = (output::grouped(unreadable), output::grouped(out.records));
+            let message = format!("{skipped} records failed verification and were skipped; {written} keys were dumped");
+            let file = out.file.partial().unwrap_or(Path::new("FILE")).display();
+            return Err(CommandError::new(Exit::Different, format!("the dump is incomplete: {message}"))
+                .next(format!("quorate kv load {file} --as-sibling --allow-incomplete")));
+        }
+        out.finish()?;
         eprintln!(
             "{} keys ({}) dumped from {}; next: quorate kv load FILE --as-sibling",
-            output::grouped(written),
+            output::grouped(out.records),
             output::bytes(out.bytes),
             directory.display()
         );
-        if unreadable > 0 {
-            let message = format!("{} records failed verification and were skipped", output::grouped(unreadable));
-            return Err(CommandError::new(Exit::Different, message));
-        }
         Ok(Exit::Done)
     }
 
-    async fn dump(self) -> Result<Exit, CommandError> {
-        let connection = client::connect(&self.cluster).await?;
-        let state_file = self.to.as_ref().map(|path| StateFile::next_to(path, STATE_SUFFIX));
-        let start = self.start(state_file.as_ref())?;
+    async fn dump(&self, out: &mut Output, state_file: Option<&StateFile>) -> Result<Exit, CommandError> {
+        let mut endings = TerminationSignals::listen()?;
+        let connection = endings.unless(client::connect(&self.cluster)).await.ok_or_else(pipeline::interrupted)??;
+        let saved: Option<DumpState> = match state_file {
+            Some(file) if self.resume => file.resume("dumping")?,
+            _ => None,
+        };
+        saved.iter().try_for_each(|saved| state::check_cluster(&saved.cluster, &connection))?;
+        let start = saved.unwrap_or_default();
         let (layout, last) = (connection.layout(), start.last()?);
         let segment = self.segment.unwrap_or_default();
         let partitions = segment.partitions(layout.partition_bits);
         let first = last.map_or(0, |key| layout.partition(&key.id()).saturating_sub(partitions.start));
+        out.start(&start, state_file)?;
         let mut dumper = Dumper {
-            out: self.output(&start)?,
+            out,
             is_readable: self.readable,
             state_file,
+            cluster: state::cluster_of(&connection),
             segment,
             layout,
             last,
             saved: Instant::now(),
-            records_before: start.records,
             done: 0,
             progress: Progress::new("dumping", Unit::Partitions, Some(partitions.len() as u64), u64::from(first)),
         };
-        let mut endings = TerminationSignals::listen()?;
+        // Records the options at once, for a run that is killed early.
+        dumper.save()?;
         let ended = tokio::select! {
             ended = self.transfer(&connection, &mut dumper) => ended,
             _ = endings.next() => Err(pipeline::interrupted()),
         };
         dumper.progress.finish();
         if let Err(mut error) = ended {
-            // A closed pipe ends it quietly; after any other failure, the state stays.
-            if dumper.save().is_ok() && self.to.is_some() {
+            // After a failed write the file may end anywhere, and the state that was saved last still applies.
+            if state_file.is_some() && (dumper.out.is_broken || dumper.save().is_ok()) {
                 error.next = Some(bulk::resume_command(&[]));
             }
             return Err(error);
         }
-        dumper.out.flush()?;
-        dumper.state_file.as_ref().map_or(Ok(()), StateFile::remove)?;
+        dumper.out.finish()?;
+        state_file.map_or(Ok(()), StateFile::remove)?;
         connection.close().await;
         let seconds = dumper.progress.elapsed().as_secs_f64().max(1e-9);
         eprintln!(
             "{} keys ({}) dumped in {seconds:.1} s: {} keys/s",
-            output::grouped(dumper.records_before + dumper.done),
+            output::grouped(dumper.out.records),
             output::bytes(dumper.out.bytes),
             output::grouped((dumper.done as f64 / seconds) as u64),
         );
@@ -225,7 +284,7 @@ impl Dump {
     }
 
     /// Writes every key after the last one; when a scan fails and a retry may help, a new one starts after that key.
-    async fn transfer(&self, connection: &ClusterConnection, dumper: &mut Dumper) -> Result<(), CommandError> {
+    async fn transfer(&self, connection: &ClusterConnection, dumper: &mut Dumper<'_>) -> Result<(), CommandError> {
         let mut consistency = self.replicas.consistency();
         if consistency.level.is_none() {
             consistency.level = Some(coverage::level(&dumper.layout, self.bucket.as_deref()));
@@ -279,7 +338,7 @@ impl Dump {
         &self,
         connection: &ClusterConnection,
         consistency: Consistency,
-        dumper: &mut Dumper,
+        dumper: &mut Dumper<'_>,
     ) -> Result<Result<(), Error>, CommandError> {
         let scan = connection.scan(self.bucket.as_deref(), consistency).segment(dumper.segment);
         let first = dumper.segment.partitions(dumper.layout.partition_bits).start;
@@ -296,57 +355,30 @@ impl Dump {
         }
         Ok(Ok(()))
     }
-
-    fn start(&self, state_file: Option<&StateFile>) -> Result<DumpState, CommandError> {
-        let Some(file) = state_file.filter(|_| self.resume) else { return Ok(DumpState::default()) };
-        let state: Option<DumpState> = file.resume("dumping")?;
-        match state {
-            Some(state) if state.segment != self.segment.and_then(segment_text) => {
-                let option =
-                    state.segment.map_or("without --segment".to_owned(), |text| format!("with --segment {text}"));
-                Err(CommandError::usage(format!("the interrupted dump ran {option}; resume it the same way")))
-            }
-            state => Ok(state.unwrap_or_default()),
-        }
-    }
-
-    fn output(&self, start: &DumpState) -> Result<Output, CommandError> {
-        let Some(path) = &self.to else {
-            return Ok(Output { out: BufWriter::new(Box::new(io::stdout())), bytes: 0 });
-        };
-        let open = || -> io::Result<File> {
-            let mut file = private_file::open(File::options().truncate(start.bytes == 0), path)?;
-            if file.metadata()?.len() < start.bytes {
-                return Err(io::Error::other(
-                    "the file is shorter than when the dump was interrupted; start again without --resume",
-                ));
-            }
-            // Behind the point of resumption, the file may end in half a line.
-            file.set_len(start.bytes)?;
-            file.seek(SeekFrom::Start(start.bytes))?;
-            Ok(file)
-        };
-        let file = open().map_err(|error| CommandError::file("write", path, &error))?;
-        Ok(Output { out: BufWriter::new(Box::new(file)), bytes: start.bytes })
-    }
 }
 
-struct Dumper {
-    out: Output,
+/// A gap if a release up to 0.4.0 was interrupted while it wrote this file. It wrote in place, and without marks.
+pub(super) fn unfinished_state(dump: &Path) -> Option<String> {
+    let file = StateFile::new(output_file::with_suffix(dump, STATE_SUFFIX), None);
+    file.is_of_earlier_release::<DumpState>()
+        .then(|| format!("{} is an unfinished dump, because {} exists", dump.display(), file.path.display()))
+}
+
+struct Dumper<'a> {
+    out: &'a mut Output,
     is_readable: bool,
-    state_file: Option<StateFile>,
+    state_file: Option<&'a StateFile>,
+    cluster: String,
     segment: Segment,
     layout: Arc<Layout>,
     last: Option<StoreKey>,
     saved: Instant,
-    /// Keys that earlier runs wrote.
-    records_before: u64,
     /// Keys that this run wrote.
     done: u64,
     progress: Progress,
 }
 
-impl Dumper {
+impl Dumper<'_> {
     fn write(&mut self, store_key: StoreKey, key: Scanned) -> Result<(), CommandError> {
         let name = key.name();
         let bucket = (name.bucket != BUCKET_DEFAULT).then(|| name.bucket.to_owned());
@@ -354,14 +386,13 @@ impl Dumper {
         if let Some(found) = &key.found {
             let values = found.siblings().iter().map(|sibling| bulk::value(sibling.value.clone(), sibling.expires));
             let group = name.group.map(|group| key.key.slice_ref(group));
-            Record {
+            self.out.write(&Record {
                 bucket,
                 group,
                 key: key.key.slice_ref(name.key),
                 values: values.collect(),
                 is_readable: self.is_readable,
-            }
-            .write(&mut self.out)?;
+            })?;
             self.done += 1;
         }
         self.last = Some(store_key);
@@ -382,10 +413,10 @@ impl Dumper {
         let state = DumpState {
             last: self.cursor(),
             bytes: self.out.bytes,
-            records: self.records_before + self.done,
-            segment: segment_text(self.segment),
+            records: self.out.records,
+            cluster: self.cluster.clone(),
         };
-        self.state_file.as_ref().map_or(Ok(()), |file| file.write(&state))
+        self.state_file.map_or(Ok(()), |file| file.write(&state))
     }
 }
 
@@ -401,24 +432,82 @@ impl DumpState {
     }
 }
 
-fn segment_text(segment: Segment) -> Option<String> {
-    (!segment.is_whole()).then(|| segment.to_string())
-}
-
+/// The lines of a dump. The end of each is held back until it is known whether another follows, which decides its mark.
 struct Output {
-    out: BufWriter<Box<dyn Write>>,
+    file: OutputFile,
+    /// The bytes and records so far, including those of earlier runs.
     bytes: u64,
+    records: u64,
+    /// Set if a write has failed, so that the file may end within a record.
+    is_broken: bool,
+    line: Vec<u8>,
 }
 
-impl Write for Output {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.out.write(bytes)?;
-        self.bytes += written as u64;
-        Ok(written)
+impl Output {
+    /// Continues at a saved state, or at the beginning.
+    fn start(&mut self, state: &DumpState, state_file: Option<&StateFile>) -> Result<(), CommandError> {
+        if let Some(file) = state_file.filter(|_| state.last.is_empty()) {
+            // It describes content that is about to be removed.
+            file.remove()?;
+        }
+        if let Some(partial) = self.file.partial().filter(|_| self.file.length().is_ok_and(|it| it < state.bytes)) {
+            let message = format!("{} is missing or shorter than when the dump was interrupted", partial.display());
+            return Err(CommandError::failed(message).next("start again without --resume"));
+        }
+        (self.bytes, self.records) = (state.bytes, state.records);
+        Ok(self.file.truncate(state.bytes)?)
+    }
+
+    fn write(&mut self, record: &Record) -> io::Result<()> {
+        self.end_record(false);
+        record.write(&mut self.line)?;
+        self.line.truncate(self.line.len() - RECORD_END.len());
+        self.records += 1;
+        self.write_line()
+    }
+
+    /// Ends a complete dump.
+    fn finish(&mut self) -> io::Result<()> {
+        self.end_record(true);
+        self.write_line()?;
+        // If this fails, nothing may follow the last record.
+        self.is_broken = true;
+        self.file.finish()
+    }
+
+    /// Ends an incomplete dump so that its records can be read, and a reader notices that others are missing.
+    fn abandon(&mut self) -> io::Result<()> {
+        if self.is_broken {
+            return Ok(());
+        }
+        self.end_record(false);
+        if self.records == 0 && self.file.partial().is_none() && !output::is_terminal() {
+            self.line.extend(FAILURE_LINE);
+        }
+        self.write_line().and_then(|()| self.flush())
+    }
+
+    fn end_record(&mut self, is_last: bool) {
+        let mark = match (self.records, is_last) {
+            (0, _) => return,
+            (1, false) => Some(DumpMark::First),
+            // A single record is either there or not.
+            (1, true) | (_, false) => None,
+            (records, true) => Some(DumpMark::Last { records }),
+        };
+        self.line.extend(mark.map(DumpMark::text).unwrap_or_default().as_bytes());
+        self.line.extend(RECORD_END);
+    }
+
+    fn write_line(&mut self) -> io::Result<()> {
+        self.file.write_all(&self.line).inspect_err(|_| self.is_broken = true)?;
+        self.bytes += self.line.len() as u64;
+        self.line.clear();
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.file.flush().inspect_err(|_| self.is_broken = true)
     }
 }
 
@@ -449,7 +538,10 @@ fn read(
     let mut after = None;
     loop {
         let chunk = store.snapshot().scan(0, 0, after).map_err(|error| {
-            CommandError::failed(format!("{}: {error}; the output so far is valid", directory.display()))
+            CommandError::failed(format!(
+                "{}: {error}; the dump is incomplete, but the records so far are valid",
+                directory.display()
+            ))
         })?;
         unreadable += chunk.unreadable.len() as u64;
         chunk.records.iter().try_for_each(|(key, bytes)| hand_over(key, bytes, &mut unreadable))?;

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 use super::{
     pipeline::{self, Counts, RecordHandler, Rejects, Saver},
     source::{Extent, Source},
-    state::StateFile,
+    state::{StateFile, flag, option},
 };
 use crate::{
     client::{self, ClusterConnection},
@@ -78,7 +78,7 @@ pub(super) struct Live {
     pub(super) conversion: Conversion,
     tally: Arc<Mutex<Tally>>,
     /// The reasons to doubt that the source is complete.
-    warnings: Vec<String>,
+    pub(super) gaps: Vec<String>,
     /// The keys and items that the source lacks: those that the sweep has deleted, and those that it has left.
     pub(super) removed: u64,
     pub(super) extra: u64,
@@ -95,6 +95,21 @@ pub(super) struct Checkpoint {
 }
 
 impl RedisOptions {
+    /// The options that a resumed load must repeat.
+    pub(super) fn choices(&self) -> [Option<String>; 5] {
+        [
+            option("--prefix", self.prefix.as_ref()),
+            flag("--for-proxy", self.for_proxy),
+            flag("--hash-strings", self.hash_strings),
+            flag("--forward-lists", self.forward_lists),
+            flag("--reverse-lists", self.reverse_lists),
+        ]
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        [&self.redis_ca, &self.redis_certificate, &self.redis_key].into_iter().filter_map(Option::as_deref)
+    }
+
     /// The URL with these options, which win over its parameters.
     fn complete(&self, text: &str) -> io::Result<Url> {
         let mut url = Url::parse(text)?;
@@ -119,8 +134,8 @@ impl Live {
                  in REDISCLI_AUTH. For TLS, use rediss:// and --redis-ca",
             )
         })?;
-        let (prefix, warnings) = (options.prefix.clone().unwrap_or_default(), database.warnings.clone());
-        let mut live = Self {
+        let (prefix, gaps) = (options.prefix.clone().unwrap_or_default(), database.warnings.clone());
+        let live = Self {
             database: Arc::new(database),
             bucket: bucket.to_owned(),
             conversion: Conversion {
@@ -131,11 +146,10 @@ impl Live {
                 is_for_proxy: options.for_proxy,
             },
             tally: Arc::default(),
-            warnings: Vec::new(),
+            gaps,
             removed: 0,
             extra: 0,
         };
-        live.warn(warnings);
         live.database.note.iter().for_each(|note| eprintln!("note: {note}"));
         Ok(live)
     }
@@ -152,7 +166,7 @@ impl Live {
         let fingerprint = self.database.fingerprint().map(|source| format!("{source} {target:?}"));
         match saved {
             Some(saved) if fingerprint.is_some() && saved.fingerprint == fingerprint => return saved,
-            Some(_) => eprintln!("note: Redis may have restarted, or the options differ: loading from the beginning"),
+            Some(_) => eprintln!("note: Redis may have restarted, or the cluster differs: loading from the beginning"),
             None => {}
         }
         Checkpoint { fingerprint, ..Checkpoint::default() }
@@ -217,17 +231,9 @@ impl Live {
             warnings
                 .push("Redis may have restarted, so it was read again; keys that it had not saved are missing".into());
         }
-        self.warn(warnings);
+        warnings.retain(|warning| !self.gaps.contains(warning));
+        self.gaps.extend(warnings);
         Ok(())
-    }
-
-    fn warn(&mut self, warnings: Vec<String>) {
-        for warning in warnings {
-            if !self.warnings.contains(&warning) {
-                eprintln!("warning: {}", printable(&warning));
-                self.warnings.push(warning);
-            }
-        }
     }
 
     /// Adds the counts of this input to a command's summary.
@@ -235,7 +241,6 @@ impl Live {
         let tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
         (json["types"], json["unsupported"]) = (json!(tally.types), json!(tally.unsupported));
         (json["removed"], json["extra"]) = (json!(self.removed), json!(self.extra));
-        json["warnings"] = json!(self.warnings);
         let list = |counts: &BTreeMap<String, u64>| {
             let each = counts.iter().map(|(name, count)| format!("{} {}", printable(name), output::grouped(*count)));
             each.collect::<Vec<_>>().join(", ")

@@ -2,6 +2,7 @@
 //! that it leaves out is reported with a reason.
 
 use std::{
+    collections::BTreeSet,
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
@@ -17,10 +18,11 @@ use serde_json::json;
 use super::{
     bulk::{Bulk, RetryPolicy, resume_command, summarize, unexpired_values},
     collisions::Collisions,
-    live::Live,
+    completeness,
+    live::{Checkpoint, Live},
     pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
     source::{Checks, Files},
-    state::{LoadState, StateFile},
+    state::{self, LoadState, StateFile, flag},
     sweep::{Action, Sweep},
 };
 use crate::{
@@ -28,7 +30,7 @@ use crate::{
     client::{self, ClusterConnection, Context, Error, Key},
     encoding::key_cell,
     exit::{CommandError, Exit},
-    output,
+    output, output_file,
 };
 
 const STATE_SUFFIX: &str = ".load-state";
@@ -41,15 +43,15 @@ const STATE_SUFFIX: &str = ".load-state";
         \"counter\", \"set\" or \"map\" in place of the value replaces the key with that content. CSV and TSV files need a header with the columns key and value. The \
         format is detected from the content; use --dry-run to preview the result.
 
-Records with the same key are written in file order, so the last one wins, with a warning. In another store's export \
-        they are an error. Each key is read before it is written, so the record replaces the value across the cluster \
+Records with the same key are written in file order, so the last one wins, with a warning. If that \
+        drops a row of a table or an export, or the input is known to be incomplete, the exit code is 5. Each key is read before it is written, so the record replaces the value across the cluster \
         and not just on one node, and loading a file twice changes nothing. --blind skips the read.
 
 From Redis or Valkey, strings, hashes, sets, lists and sorted sets become values, maps, sets, groups and rankings. \
         Each can replace both the key and the group of its name. Run the command again to catch up. Keys that were \
         deleted in Redis remain, unless you add --prune. The password may be in REDISCLI_AUTH.
 
---resume continues an interrupted load, repeating at most the last second of work.
+--resume continues an interrupted load with the same options, repeating at most the last second of work.
 
 Examples:
   quorate kv load index.jsonl
@@ -89,11 +91,12 @@ pub struct Load {
     beside: bool,
 
     /// Also delete the bucket's keys and groups that Redis does not have, even your own. If that is most of the
-    /// bucket, it is refused under deletion protection, and otherwise needs confirmation on a terminal.
+    /// bucket, it is refused under deletion protection, and otherwise needs confirmation or --yes.
     #[arg(long, requires = "bucket", conflicts_with = "blind", help_heading = "Redis")]
     prune: bool,
 
-    /// Do not ask to confirm --prune, and allow it from a replica that has lost its primary.
+    /// Confirm that --prune may delete most of the bucket. With --allow-incomplete, also allow it from a source that
+    /// may lack keys, such as a replica that has lost its primary.
     #[arg(long, requires = "prune", help_heading = "Redis")]
     yes: bool,
 
@@ -114,8 +117,8 @@ struct Outcome {
     repeated: u64,
     /// Records that were refused before the load was interrupted.
     refused_before: u64,
-    /// The reasons to doubt that the files are complete.
-    warnings: Vec<String>,
+    /// The reasons to doubt that the input is complete.
+    gaps: Vec<String>,
     /// How to resume.
     next: Option<String>,
 }
@@ -124,7 +127,17 @@ impl Load {
     pub(super) fn run(mut self) -> Result<Exit, CommandError> {
         self.cluster.is_background = true;
         let live = self.files.open(self.bulk.wait_timeout)?;
+        let inputs = live.as_ref().map_or_else(|| self.files.files.clone(), |live| vec![live.file_name()]);
+        let states =
+            self.state.clone().map_or_else(|| inputs.iter().map(|it| default_state(it)).collect(), |it| vec![it]);
+        // One input may be named twice.
+        let states = BTreeSet::from_iter(states).into_iter().map(|path| ("the state file", path));
+        self.bulk.check_outputs(states.collect(), &self.files, &self.cluster)?;
         let problem = match &live {
+            _ if self.state.as_deref() == Some(Path::new("-")) => "--state needs a file",
+            _ if self.dry_run && self.bulk.rejects.as_deref() == Some(Path::new("-")) => {
+                "--dry-run prints the records on standard output, so --rejects needs a file"
+            }
             None if self.prune => "--prune needs a redis:// URL as the input",
             None if self.state.is_some() && self.files.files.len() > 1 => {
                 "--state works with only one input file; load the files one at a time, or omit --state"
@@ -168,8 +181,7 @@ impl Load {
             }
         }
         out.flush()?;
-        rejects.flush()?;
-        rejects.conclude();
+        rejects.conclude(true)?;
         let mut text = format!(
             "{} records would be loaded, {} refused",
             output::grouped(unexpired),
@@ -178,19 +190,20 @@ impl Load {
         if expired > 0 {
             text.push_str(&format!("; {} would be skipped because they have expired", output::grouped(expired)));
         }
-        checks.warn_of_missing_pages();
         if let Some(live) = &mut live {
             live.check().await?;
             live.advise();
             live.summarize(&mut json!({}), &mut text);
         }
+        let gaps = live.as_ref().map_or_else(|| checks.gaps(), |live| live.gaps.clone());
+        let end = completeness::check(&gaps, self.bulk.allow_incomplete);
         eprintln!("{text}");
         if let Some(live) = live.as_mut().filter(|_| self.prune) {
             let connection = client::connect(&self.cluster).await?;
             self.sweep(live, &connection).preview().await?;
             connection.close().await;
         }
-        checks.conclude().0.map(|()| if rejects.count == 0 { Exit::Done } else { Exit::Different })
+        end.map(|()| if rejects.count == 0 { Exit::Done } else { Exit::Different })
     }
 
     async fn load(&self, mut live: Option<Live>) -> Result<Exit, CommandError> {
@@ -200,11 +213,12 @@ impl Load {
             Some(live) => self.load_redis(live, &mut rejects, &mut outcome).await?,
             None => self.load_files(&checks, &mut rejects, &mut outcome).await?,
         };
-        rejects.conclude();
+        let saved = rejects.conclude(end.is_ok());
         if end.is_ok() {
-            outcome.warnings = checks.warn_of_missing_pages();
             live.iter().for_each(Live::advise);
-            (end, outcome.repeated) = checks.conclude();
+            outcome.gaps = live.as_ref().map_or_else(|| checks.gaps(), |live| live.gaps.clone());
+            (outcome.repeated, outcome.next) = (checks.repeated(), None);
+            end = saved.and(completeness::check(&outcome.gaps, self.bulk.allow_incomplete));
         }
         self.conclude(end, outcome, live.as_ref())
     }
@@ -227,7 +241,7 @@ impl Load {
             let state_file = (self.state.is_some() || path.is_file()).then(|| self.state_file(path)).flatten();
             let earlier: Option<LoadState> = self.earlier(state_file.as_ref())?;
             let start = earlier.as_ref().map_or(Ok(Position::default()), |state| state.position(path))?;
-            let refused_before = earlier.map_or(0, |state| state.refused);
+            let refused_before = earlier.as_ref().map_or(0, |state| state.refused);
             let begun = endings.unless(async {
                 let source = self.files.source(path, start, checks).await?;
                 if connection.is_none() {
@@ -238,8 +252,12 @@ impl Load {
             let begun = begun.await.transpose()?;
             let (ended, more) = match (begun, &connection) {
                 (Some(source), Some(connection)) => {
+                    earlier.iter().try_for_each(|earlier| state::check_cluster(&earlier.cluster, connection))?;
+                    let cluster = state::cluster_of(connection);
                     let mut save = |done, refused: u64| match &state_file {
-                        Some(file) => file.write(&LoadState::new(path, done, refused_before + refused)?),
+                        Some(file) => {
+                            file.write(&LoadState::new(path, done, refused_before + refused, cluster.clone())?)
+                        }
                         None => Ok(()),
                     };
                     let (work, saver) =
@@ -276,7 +294,7 @@ impl Load {
             return Err(CommandError::usage("--for-proxy needs a strong bucket; nothing was written")
                 .next(format!("quorate bucket create {} --conflict-rule strong", live.bucket)));
         }
-        let start = live.checkpoint(self.earlier(state_file.as_ref())?, &connection);
+        let start = live.checkpoint(self.earlier::<Checkpoint>(state_file.as_ref())?, &connection);
         // The command line may contain a password.
         outcome.next = state_file.as_ref().map(|_| "run the same command with --resume".into());
         outcome.refused_before = start.refused;
@@ -329,17 +347,19 @@ impl Load {
 
     /// The state file of a load, unless its folder is not writable.
     fn state_file(&self, path: &Path) -> Option<StateFile> {
+        let mut options = self.files.choices();
+        options.extend([flag("--blind", self.blind), flag("--as-sibling", self.beside), flag("--prune", self.prune)]);
+        options.extend(state::consistency_options(&self.replicas));
         if let Some(chosen) = &self.state {
-            return Some(StateFile { path: chosen.clone() });
+            return Some(StateFile::new(chosen.clone(), options));
         }
-        let file = StateFile::next_to(path, STATE_SUFFIX);
+        let file = StateFile::new(default_state(path), options);
         let is_writable = file.is_writable();
         if !is_writable {
-            let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
             eprintln!(
                 "note: {} is not writable, so this load can't be resumed; use --state FILE to save its progress \
                  elsewhere",
-                folder.display()
+                output_file::folder_of(path).display()
             );
         }
         is_writable.then_some(file)
@@ -352,7 +372,7 @@ impl Load {
             None if self.resume => Err(CommandError::usage("this input has no state file")
                 .next("pass --state FILE to both the first run and the resumed one")),
             Some(file) => {
-                if file.path.exists() {
+                if file.has_state::<S>()? {
                     eprintln!("note: an earlier load was interrupted; use --resume to continue it");
                 }
                 Ok(None)
@@ -367,7 +387,7 @@ impl Load {
         outcome: Outcome,
         live: Option<&Live>,
     ) -> Result<Exit, CommandError> {
-        let Outcome { counts, repeated, refused_before, warnings, next } = outcome;
+        let Outcome { counts, repeated, refused_before, gaps, next } = outcome;
         let seconds = counts.took.as_secs_f64().max(1e-9);
         let mut text = format!(
             "{} records ({}) loaded from {} in {seconds:.1} s: {} records/s, {}/s; {} refused",
@@ -396,8 +416,8 @@ impl Load {
             "bytes": counts.bytes,
             "seconds": seconds,
             "records_per_second": counts.done as f64 / seconds,
-            "complete": end.is_ok(),
-            "warnings": warnings,
+            "complete": end.is_ok() && gaps.is_empty(),
+            "warnings": gaps,
         });
         if let Some(live) = live {
             live.summarize(&mut json, &mut text);
@@ -414,6 +434,10 @@ impl Load {
             }
         }
     }
+}
+
+fn default_state(input: &Path) -> PathBuf {
+    output_file::with_suffix(input, STATE_SUFFIX)
 }
 
 struct Writer<'a> {

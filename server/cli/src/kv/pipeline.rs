@@ -25,11 +25,11 @@ use tokio::{
 
 use super::{
     prefix::Prefix,
-    private_file,
     source::{Extent, Item, Source},
 };
 use crate::{
     exit::{CommandError, Exit},
+    output_file::OutputFile,
     progress::{Progress, Unit},
 };
 
@@ -280,20 +280,20 @@ impl std::ops::AddAssign for Counts {
 /// Reports refused records: the first ones on standard error, all of them in a file of JSON lines.
 #[derive(Debug)]
 pub(super) struct Rejects {
-    file: Option<std::io::BufWriter<std::fs::File>>,
+    file: Option<OutputFile>,
     /// The input file, if there are several.
     pub(super) of: Option<String>,
     pub(super) count: u64,
 }
 
 impl Rejects {
-    /// Appends to `path`, or only writes to standard error.
-    pub(super) fn open(path: Option<&Path>, append: bool) -> Result<Self, CommandError> {
-        let open = |path| {
-            private_file::open(std::fs::File::options().append(append).truncate(!append), path)
-                .map_err(|error| CommandError::file("write", path, &error))
-        };
-        Ok(Self { file: path.map(open).transpose()?.map(std::io::BufWriter::new), of: None, count: 0 })
+    /// Writes to `path`, or only to standard error. A resumed run keeps the reports of the interrupted one.
+    pub(super) fn open(path: Option<&Path>, is_resumed: bool) -> Result<Self, CommandError> {
+        let mut file = path.map(OutputFile::open).transpose()?;
+        if let Some(file) = &mut file {
+            file.truncate(if is_resumed { file.length()? } else { 0 })?;
+        }
+        Ok(Self { file, of: None, count: 0 })
     }
 
     pub(super) fn report(&mut self, number: Option<u64>, reason: &str) -> Result<(), CommandError> {
@@ -317,16 +317,21 @@ impl Rejects {
         self.file.as_mut().map_or(Ok(()), |file| file.flush()).map_err(unsaved)
     }
 
-    /// Prints how many reports were not shown.
-    pub(super) fn conclude(&self) {
+    /// Prints how many reports were not shown. The file gets its name only if the input was read to its end.
+    pub(super) fn conclude(&mut self, is_finished: bool) -> Result<(), CommandError> {
         if self.count > SHOWN_MAX {
             let where_all = if self.file.is_some() { "" } else { "; use --rejects FILE to save them all" };
             eprintln!("… and {} more lines{where_all}", crate::output::grouped(self.count - SHOWN_MAX));
         }
+        let Some(file) = &mut self.file else { return Ok(()) };
+        if let Some(partial) = file.partial().filter(|_| !is_finished && self.count > 0) {
+            eprintln!("note: the records that were refused so far are listed in {}", partial.display());
+        }
+        if is_finished { file.finish().map_err(unsaved) } else { Ok(()) }
     }
 }
 
 /// Even a closed pipe is a failure here, because the command ends before its input does.
 fn unsaved(error: std::io::Error) -> CommandError {
-    CommandError::failed(format!("can't write to the --rejects file: {error}"))
+    CommandError::failed(format!("can't save --rejects: {error}"))
 }

@@ -25,7 +25,10 @@ use tokio::{
 
 use super::{
     collisions::Collisions,
+    completeness::DumpTally,
+    dump::unfinished_state,
     live::{Live, RedisOptions},
+    state::option,
     target::{BucketRouter, Target},
 };
 use crate::{
@@ -100,6 +103,9 @@ struct CheckState {
     unused_field: Option<String>,
     /// For each file that was read to its end, the field that indicates that another page follows.
     continuations: Vec<Option<&'static str>>,
+    dumps: DumpTally,
+    /// The gaps that are known before any record is read.
+    gaps: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -131,6 +137,25 @@ impl Files {
             group_field: self.group_field.clone(),
             expires_field: self.expires_field.clone(),
         }
+    }
+
+    /// The options that a resumed load must repeat.
+    pub(super) fn choices(&self) -> Vec<Option<String>> {
+        let options = [
+            ("--bucket", &self.target.bucket),
+            ("--from-bucket", &self.target.from_bucket),
+            ("--key-field", &self.key_field),
+            ("--value-field", &self.value_field),
+            ("--group-field", &self.group_field),
+            ("--expires-field", &self.expires_field),
+            ("--encoding", &self.encoding),
+        ];
+        options.into_iter().map(|(name, value)| option(name, value.as_ref())).chain(self.redis.choices()).collect()
+    }
+
+    /// Every file that is read.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.files.iter().map(PathBuf::as_path).chain(self.redis.paths())
     }
 
     /// Connects to Redis if the input is its URL, and otherwise checks the files.
@@ -190,6 +215,8 @@ impl Files {
             notes: HashSet::new(),
             unused_field,
             continuations: Vec::new(),
+            dumps: DumpTally::default(),
+            gaps: self.files.iter().filter_map(|path| unfinished_state(path)).collect(),
         })))
     }
 
@@ -225,10 +252,15 @@ impl Checks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn apply(&self, line: Line, origin: Origin) -> Result<Line, CommandError> {
-        let Line::Record(record) = line else { return Ok(line) };
+    fn apply(&self, line: Line, mut origin: Origin) -> Result<Line, CommandError> {
         let mut state = self.state();
-        if let Some(note) = origin.note.filter(|note| state.notes.len() < NOTES_MAX && !state.notes.contains(note)) {
+        if line != Line::Blank {
+            state.dumps.add(origin.dump_mark);
+        }
+        let Line::Record(record) = line else { return Ok(line) };
+        if let Some(note) =
+            origin.note.take().filter(|note| state.notes.len() < NOTES_MAX && !state.notes.contains(note))
+        {
             eprintln!("note: {}", printable(&note));
             state.notes.insert(note);
         }
@@ -236,33 +268,39 @@ impl Checks {
             state.unused_field = None;
         }
         Ok(match (state.router.route(record)?, &mut state.collisions) {
-            (Line::Record(record), Some(collisions)) => collisions.check(record, origin.digest),
+            (Line::Record(record), Some(collisions)) => collisions.check(record, &origin),
             (line, _) => line,
         })
     }
 
-    /// Prints and returns a warning if the last file indicates more pages. An earlier file may be continued by the
-    /// next.
-    pub(super) fn warn_of_missing_pages(&self) -> Vec<String> {
-        let state = self.state();
-        let Some(field) = state.continuations.iter().flatten().next_back() else { return Vec::new() };
-        if state.continuations.last() == Some(&None) {
-            eprintln!("note: some files end with `{field}`; check that the others continue them");
-            return Vec::new();
-        }
-        let warning =
-            format!("the last page has `{field}`, so the export is incomplete without the pages that follow it");
-        eprintln!("warning: {warning}");
-        vec![warning]
-    }
-
-    /// Reports what only the whole input shows. Also returns the number of records that repeat a key.
-    pub(super) fn conclude(&self) -> (Result<(), CommandError>, u64) {
+    /// After the last file: the reasons to believe that records are missing.
+    pub(super) fn gaps(&self) -> Vec<String> {
         let mut state = self.state();
         if let Some(name) = &state.unused_field {
             eprintln!("warning: no record has an expiry time in `{name}`; check --expires-field");
         }
-        state.collisions.as_mut().map_or((Ok(()), 0), |collisions| (collisions.conclude(), collisions.repeated))
+        if state.dumps.found == 0 {
+            eprintln!("warning: the input has no records");
+        }
+        let found = [state.missing_pages(), state.dumps.gap(), state.collisions.as_mut().and_then(Collisions::gap)];
+        state.gaps.iter().cloned().chain(found.into_iter().flatten()).collect()
+    }
+
+    /// After [`Self::gaps`]: the number of records that repeat a key.
+    pub(super) fn repeated(&self) -> u64 {
+        self.state().collisions.as_ref().map_or(0, |collisions| collisions.repeated)
+    }
+}
+
+impl CheckState {
+    /// A gap if the last file indicates more pages. An earlier file may be continued by the next.
+    fn missing_pages(&self) -> Option<String> {
+        let field = self.continuations.iter().flatten().next_back()?;
+        if self.continuations.last() == Some(&None) {
+            eprintln!("note: some files end with `{field}`; check that the others continue them");
+            return None;
+        }
+        Some(format!("the last page has `{field}`, so the export is incomplete without the pages that follow it"))
     }
 }
 

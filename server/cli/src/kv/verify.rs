@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::{
     bulk::{Bulk, RetryPolicy, summarize, unexpired_values},
+    completeness,
     live::{Checkpoint, Live},
     pipeline::{self, Counts, NotDone, RecordHandler, Rejects, Saver, StopSignal},
     source::Files,
@@ -66,6 +67,7 @@ impl Verify {
     }
 
     async fn verify(self) -> Result<Exit, CommandError> {
+        self.bulk.check_outputs(Vec::new(), &self.files, &self.cluster)?;
         let mut live = self.files.open(self.bulk.wait_timeout)?;
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
         let connection = client::connect(&self.cluster).await?;
@@ -99,10 +101,15 @@ impl Verify {
                 break;
             }
         }
-        rejects.conclude();
+        let saved = rejects.conclude(end.is_ok());
         connection.close().await;
-        let warnings = if end.is_ok() { checks.warn_of_missing_pages() } else { Vec::new() };
-        self.conclude(end, counts, work.differences.get(), &warnings, live.as_ref())
+        let gaps = match &live {
+            _ if end.is_err() => Vec::new(),
+            Some(live) => live.gaps.clone(),
+            None => checks.gaps(),
+        };
+        let end = end.and(saved).and(completeness::check(&gaps, self.bulk.allow_incomplete));
+        self.conclude(end, counts, work.differences.get(), &gaps, live.as_ref())
     }
 
     fn conclude(
@@ -110,7 +117,7 @@ impl Verify {
         end: Result<(), CommandError>,
         counts: Counts,
         differences: Differences,
-        warnings: &[String],
+        gaps: &[String],
         live: Option<&Live>,
     ) -> Result<Exit, CommandError> {
         let seconds = counts.took.as_secs_f64().max(1e-9);
@@ -140,8 +147,8 @@ impl Verify {
             "bytes": counts.bytes,
             "seconds": seconds,
             "records_per_second": (counts.done + counts.refused) as f64 / seconds,
-            "complete": end.is_ok(),
-            "warnings": warnings,
+            "complete": end.is_ok() && gaps.is_empty(),
+            "warnings": gaps,
         });
         if let Some(live) = live {
             live.summarize(&mut json, &mut text);
