@@ -53,21 +53,21 @@ pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
-/// Whether a person can answer a question.
-pub fn can_ask() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
-}
-
-/// Asks a person at a terminal. Scripts are never asked.
+/// Asks a person at a terminal. Without one the answer is no, so a script has to pass `--yes`.
 pub async fn is_confirmed() -> bool {
-    if !can_ask() {
-        return true;
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return false;
     }
     eprint!("Continue? [y/N] ");
     // On a thread that the runtime does not wait for, so that Ctrl-C still ends the command.
     let (sender, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
     matches!(answer.await, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// The error of a command whose question was not answered with yes.
+pub fn unconfirmed() -> CommandError {
+    CommandError::usage("not confirmed; nothing was changed").next("to proceed, repeat the command with --yes")
 }
 
 impl Output {

@@ -3,10 +3,7 @@
 
 pub(crate) mod status;
 
-use std::{
-    io::{self, IsTerminal},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use admin::regions::{self, RegionAction, RegionChange, RegionsReport};
 use clap::{Args, Subcommand};
@@ -185,15 +182,7 @@ impl Remove {
                 "{here} will become the primary. Stop every node of {primary} first, or both will decide strong keys."
             );
         }
-        let mut answer = String::new();
-        if io::stdin().is_terminal() && io::stderr().is_terminal() {
-            eprint!("Continue? [y/N] ");
-            io::stdin().read_line(&mut answer)?;
-        }
-        match answer.trim().to_lowercase().as_str() {
-            "y" | "yes" => Ok(()),
-            _ => Err(CommandError::usage("not confirmed; nothing was changed").next("repeat the command with --yes")),
-        }
+        client::block_on(async { output::is_confirmed().await.then_some(()).ok_or_else(output::unconfirmed) })
     }
 }
 

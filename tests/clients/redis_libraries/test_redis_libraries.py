@@ -158,7 +158,7 @@ def test_users_stay_logged_in_when_a_site_moves_from_valkey(cluster, bucket, fra
             kv("load")
             leaving("/logout", b"")
             late("/login", b"")
-        kv("load", "--prune")
+        kv("load", "--prune", "--yes")
         kv("verify")
 
     with Proxy(cluster.endpoints, f"--database=0={bucket}") as proxy, proxy.connect() as call:

@@ -191,7 +191,7 @@ def test_siblings_are_completed_after_an_interruption_but_not_after_a_merge(tmp_
 
 
 @pytest.mark.long
-def test_newer_values_and_a_foreign_backup_are_confirmed_in_a_terminal_and_warned_of_elsewhere(tmp_path):
+def test_newer_values_and_a_foreign_backup_need_confirmation(tmp_path):
     with Cluster(1) as first, Cluster(1) as second:
         Command(first).fill(2)
         Command(first)("backup create", tmp_path)
@@ -203,9 +203,9 @@ def test_newer_values_and_a_foreign_backup_are_confirmed_in_a_terminal_and_warne
         assert subprocess.call([binary(), *line.split()], env=command.variables, stdin=tty, stderr=tty) == 2
         os.close(keyboard)
         os.close(tty)
+        assert re.search(r"(?s)another cluster.*newer values of 1 .*--yes", command.run(line, code=2))
         assert "newer" in command.run("kv get 0")
-        with command.start(line) as process:
-            assert re.search(r"(?s)another cluster.*newer values of 1 ", process.communicate()[1])
+        command.run(f"{line} --yes")
         command.run("kv verify -", stdin=lines(2))
 
 

@@ -115,8 +115,9 @@ def test_a_promoted_region_continues_the_backups(tmp_path):
             assert (created["incremental"], created["from_log"], created["records"]) == (True, False, 20)
 
 
-def test_a_short_retention_is_confirmed_only_on_a_terminal(tmp_path):
-    assert "means minutes" in warnings_of(Command(), "backup prune --keep-within 1m", tmp_path)
+def test_a_short_retention_needs_confirmation(tmp_path):
+    assert "means minutes" in Command().run("backup prune --keep-within 1m", tmp_path, code=2)
+    Command()("backup prune --keep-within 1m --yes", tmp_path)
     assert "cutoff" in Command(QUORATE_OUTPUT="table").run("backup prune --keep-within 1mo", tmp_path)
     keyboard, terminal = pty.openpty()
     for answer, code in ((b"n\n", 2), (b"y\n", 0)):

@@ -109,7 +109,7 @@ def test_an_import_prunes_at_the_level_of_its_url(regions: list[Region]) -> None
         def prunes(timeout: str) -> bool:
             eu.db.bucket("imported").put("extra", "v")
             command = [binary(), "kv", "load", source.url, "--bucket", "imported", "--prune", "--prefix", "extra"]
-            command += ["--wait-timeout", timeout]
+            command += ["--yes", "--wait-timeout", timeout]
             variables = eu.environment(f"level=each_quorum&timeout={timeout}")
             return subprocess.run(command, env=variables, timeout=WAIT_SECONDS, check=False).returncode == 0
 

@@ -111,9 +111,8 @@ impl Restore<'_> {
         }
         let is_risky = is_foreign || restored.overwritten > 0 || recreations.iter().any(|it| it.has_keys);
         if is_risky && !confirm().await {
-            return Err(
-                AdminError::invalid("not confirmed; nothing was changed").next("list the changes with --dry-run")
-            );
+            return Err(AdminError::invalid("not confirmed; nothing was changed")
+                .next("list the changes with --dry-run; to proceed, repeat the command with --yes"));
         }
         let written = self.write(&recreations, restored).await;
         written.map_err(|error| error.next("some keys may be restored already; it is safe to run the command again"))

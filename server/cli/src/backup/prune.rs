@@ -51,7 +51,7 @@ pub(super) struct Keep {
     #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
     keep_daily: Option<u32>,
 
-    /// Do not ask to confirm a --keep-within under an hour, and apply it even if all backups are far older.
+    /// Confirm a --keep-within under an hour, as a script must. Also apply it even if all backups are far older.
     #[arg(long, short)]
     yes: bool,
 }
@@ -92,8 +92,7 @@ impl Keep {
         };
         let cutoff = cutoff(client::wall_ms().saturating_sub(within.as_millis() as u64));
         eprintln!("quorate: warning: {cutoff}; `m` means minutes, and `mo` months");
-        let declined = CommandError::usage("not confirmed; nothing was changed").next("correct it, or pass --yes");
-        client::block_on(async { is_confirmed().await.then_some(()).ok_or(declined) })
+        client::block_on(async { is_confirmed().await.then_some(()).ok_or_else(output::unconfirmed) })
     }
 }
 

@@ -44,7 +44,7 @@ pub struct Restore {
     #[arg(long)]
     skip_damaged: bool,
 
-    /// Do not ask for confirmation in a terminal.
+    /// Confirm overwriting newer values, or restoring another cluster's backup into a running one, as a script must.
     #[arg(long)]
     yes: bool,
 
@@ -121,7 +121,7 @@ impl Restore {
                 };
                 let confirm = async || {
                     terminal.0.take();
-                    self.yes || cluster.output == Output::Json || is_confirmed().await
+                    self.yes || is_confirmed().await
                 };
                 backup::restore(connection, from, &options, terminal, list, confirm).await
             });

@@ -59,20 +59,21 @@ impl Sweep<'_> {
     /// Deletes all that the source lacks. If that is most of the bucket, the source is probably the wrong one.
     pub(super) async fn prune(&mut self, is_confirmed: bool) -> Result<(), CommandError> {
         let (is_protected, mut count_max) = (self.is_protected().await?, u64::MAX);
-        let is_stale = self.live.database.is_stale && !is_confirmed;
-        if is_protected || is_stale || !is_confirmed && output::can_ask() {
+        let gap = self.live.gaps.first().filter(|_| !(is_confirmed && self.bulk.allow_incomplete)).cloned();
+        if is_protected || gap.is_some() || !is_confirmed {
             let census = self.run(Action::Count).await?;
-            if is_stale && census.lacking > 0 {
-                let message = format!("{}, but that replica may be stale; nothing was changed", self.describe(census));
-                return Err(CommandError::new(Exit::Refused, message).next("read the primary, or pass --yes"));
+            if let Some(gap) = gap.filter(|_| census.lacking > 0) {
+                let message = format!("{}, but {gap}; nothing was changed", self.describe(census));
+                return Err(CommandError::new(Exit::Refused, message)
+                    .next("read a complete source, or pass --yes and --allow-incomplete"));
             }
             if is_protected {
                 // The source may still be emptied meanwhile.
                 count_max = self.check_protected(census)?;
-            } else if census.is_most() {
+            } else if census.is_most() && !is_confirmed {
                 eprintln!("{}", self.describe(census));
                 if !output::is_confirmed().await {
-                    return Err(CommandError::usage("not confirmed; nothing was changed").next("check the URL"));
+                    return Err(output::unconfirmed().next("check the URL; to proceed, repeat the command with --yes"));
                 }
             }
         }
