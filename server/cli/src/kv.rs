@@ -4,6 +4,7 @@ mod bulk;
 mod changes;
 mod collisions;
 mod completeness;
+mod deletion;
 mod dump;
 mod get;
 mod group_hints;

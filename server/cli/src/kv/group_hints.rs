@@ -28,15 +28,13 @@ pub(super) async fn after_empty_scan(again: admin::client::Scan) {
     }
 }
 
-/// Checks whether a group has the same name as a key that is about to be deleted. If so, returns the tip, and whether
-/// the key itself is absent.
-pub(super) async fn before_delete(connection: &ClusterConnection, address: &Address) -> Option<(String, bool)> {
+/// Checks whether a group has the same name as a key that is about to be deleted. If so, returns the tip.
+pub(super) async fn before_delete(connection: &ClusterConnection, address: &Address) -> Option<String> {
     let (bucket, key) = (address.name().bucket, (!address.is_item()).then(|| address.key.clone())?);
     let list = connection.list(bucket, key.clone(), Consistency::default()).limit(1).timeout(LOOKUP_TIMEOUT);
     list.await.ok()?.items.first()?;
     let name = in_shell(&cell(&key));
-    let hint = format!(
+    Some(format!(
         "the group {name} keeps its items; to remove them, run `quorate kv group clear --bucket {bucket} -- {name}`"
-    );
-    Some((hint, matches!(connection.whole_bucket(bucket).exists(key).timeout(LOOKUP_TIMEOUT).await, Ok(false))))
+    ))
 }

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use dynamo::ident::BUCKET_DEFAULT;
 use serde_json::{Value, json};
 
+use super::deletion::Deletion;
 use crate::{
     arguments::{self, Cluster, Replicas},
     client::{self, Bucket, ClusterConnection, Error, Key, Update},
@@ -166,10 +167,10 @@ impl Ranking {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         match self {
             Self::Add { entry: Entry { subject, member }, by, expiry } => {
-                subject.update("stored", &expiry, |ranking| ranking.add(&member, by))
+                subject.update(&expiry, |ranking| ranking.add(&member, by))
             }
             Self::Set(NewScore { entry: Entry { subject, member }, score, expiry }) => {
-                subject.update("stored", &expiry, |ranking| ranking.set(&member, score))
+                subject.update(&expiry, |ranking| ranking.set(&member, score))
             }
             Self::SetBest(NewScore { entry: Entry { subject, member }, score, expiry }) => {
                 let best = client::with_connection(&subject.cluster, async |connection| {
@@ -177,9 +178,7 @@ impl Ranking {
                 })?;
                 subject.print_member("score", &json!(best))
             }
-            Self::Remove(Entry { subject, member }) => {
-                subject.update("deleted", &Expiry::default(), |ranking| ranking.remove(&member))
-            }
+            Self::Remove(Entry { subject, member }) => subject.remove(&member),
             Self::Around { entry: Entry { subject, member }, count } => subject.show_around(&member, count),
             Self::Score(Entry { subject, member }) => {
                 let score = subject.with_ranking(async |ranking| ranking.score(&member).await)?;
@@ -197,17 +196,21 @@ impl Ranking {
 }
 
 impl Subject {
-    fn update(
-        &self,
-        did: &str,
-        expiry: &Expiry,
-        request: impl FnOnce(client::Ranking) -> Update,
-    ) -> Result<Exit, CommandError> {
+    fn update(&self, expiry: &Expiry, request: impl FnOnce(client::Ranking) -> Update) -> Result<Exit, CommandError> {
         client::with_connection(&self.cluster, async |connection| {
             let update = request(self.ranking(connection, expiry));
             let written = update.n(self.replicas.consistency().n).await?;
             let receipt = connection.describe(&written.receipt);
-            self.cluster.output.print(&stored_as_json(did, &written, &receipt), &format!("{did}: {receipt}"))
+            self.cluster.output.print(&stored_as_json("stored", &written, &receipt), &format!("stored: {receipt}"))
+        })
+    }
+
+    fn remove(&self, member: &str) -> Result<Exit, CommandError> {
+        client::with_connection(&self.cluster, async |connection| {
+            let ranking = self.ranking(connection, &Expiry::default());
+            let was_found = ranking.score(member).await.ok().map(|score| score.is_some());
+            let written = ranking.remove(member).n(self.replicas.consistency().n).await?;
+            Deletion::of(was_found).print(connection, self.cluster.output, &written)
         })
     }
 

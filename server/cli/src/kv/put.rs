@@ -12,13 +12,17 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 
-use super::KeyArguments;
+use super::{
+    KeyArguments,
+    deletion::{self, Deletion},
+    group_hints,
+};
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, Bucket, ClusterConnection, Context, Key, Stored, parse_context},
+    client::{self, Bucket, Context, Key, parse_context},
     encoding,
     exit::{CommandError, Exit},
-    output::{self, Output},
+    output::Output,
     user_session::SessionFile,
 };
 
@@ -122,7 +126,12 @@ impl Put {
                     connection.put(Key::from(&address), value, context, self.replicas.consistency(), self.ttl).await?
                 }
             };
-            report(&self.key, connection, self.cluster.output, "stored", &written)
+            let receipt = connection.describe(&written.receipt);
+            self.cluster.output.print(&stored_as_json("stored", &written, &receipt), &format!("stored: {receipt}"))?;
+            if written.siblings > 1 {
+                note_siblings(&self.key, self.cluster.output, "now", written.siblings);
+            }
+            Ok(Exit::Done)
         })
     }
 
@@ -136,27 +145,14 @@ impl Put {
     }
 }
 
-/// Prints the result of a write, and whether the key has more values than it should have afterwards.
-fn report(
-    key: &KeyArguments,
-    connection: &ClusterConnection,
-    output: Output,
-    did: &str,
-    written: &Stored,
-) -> Result<Exit, CommandError> {
-    let receipt = connection.describe(&written.receipt);
-    if output == Output::Json {
-        output::print_json(&stored_as_json(did, written, &receipt))?;
-        return Ok(Exit::Done);
+/// Tells a person that the key has more values than it should have after a write.
+fn note_siblings(key: &KeyArguments, output: Output, when: &str, siblings: u16) {
+    if output == Output::Table {
+        eprintln!(
+            "quorate: the key {when} has {siblings} concurrent values\n  next: quorate kv get {}",
+            key.repeated()
+        );
     }
-    output::say!("{did}: {receipt}")?;
-    let has = match (did, written.siblings) {
-        ("stored", several @ 2..) => format!("now has {several} concurrent values"),
-        ("deleted", some @ 1..) => format!("still has {some} concurrent values"),
-        _ => return Ok(Exit::Done),
-    };
-    eprintln!("quorate: the key {has}\n  next: quorate kv get {}", key.repeated());
-    Ok(Exit::Done)
 }
 
 /// Add to a counter in a strong bucket and print the result.
@@ -210,8 +206,8 @@ impl Increment {
 /// Delete a key.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Deleting a key that does not exist succeeds. Without --context, the cluster reads the key and \
-        deletes the versions it finds, so a concurrent write survives.
+    after_help = "For a key without a value, the command prints \"no value found\" and succeeds. Without --context, \
+        the cluster reads the key and deletes the versions it finds, so a concurrent write survives.
 
 Examples:
   quorate kv delete greeting
@@ -240,17 +236,26 @@ impl Delete {
         let address = self.key.address()?;
         let context = self.context.as_deref().map(parse_context).transpose()?;
         self.session.run(&self.cluster, async |connection| {
-            let group = super::group_hints::before_delete(connection, &address).await;
-            let written = connection.delete(Key::from(&address), context, self.replicas.consistency()).await?;
-            match group {
-                Some((hint, true)) if self.cluster.output == Output::Table => {
-                    eprintln!("quorate: there is no such plain key, and {hint}");
-                    return Ok(Exit::Done);
-                }
-                Some((hint, _)) => eprintln!("quorate: {hint}"),
-                None => {}
+            let (key, consistency) = (Key::from(&address), self.replicas.consistency());
+            let (hint, before) = tokio::join!(
+                group_hints::before_delete(connection, &address),
+                deletion::versions(connection, key, consistency)
+            );
+            let written = connection.delete(key, context, consistency).await?;
+            let mut outcome = Deletion::of(before.as_ref().map(|before| !before.is_empty()));
+            if let Some(before) = before.filter(|_| outcome == Deletion::Removed && written.siblings > 0) {
+                outcome = match deletion::versions(connection, key, consistency).await {
+                    Some(after) if before.iter().all(|version| after.contains(version)) => Deletion::OnlyNewer,
+                    Some(_) => Deletion::Removed,
+                    None => Deletion::Unknown,
+                };
             }
-            report(&self.key, connection, self.cluster.output, "deleted", &written)
+            outcome.print(connection, self.cluster.output, &written)?;
+            hint.iter().for_each(|hint| eprintln!("quorate: {hint}"));
+            if written.siblings > 0 {
+                note_siblings(&self.key, self.cluster.output, "still", written.siblings);
+            }
+            Ok(Exit::Done)
         })
     }
 }

@@ -12,7 +12,10 @@ use dynamo::{
 use import::readable;
 use serde_json::{Value, json, value::RawValue};
 
-use super::KeyArguments;
+use super::{
+    KeyArguments,
+    deletion::{self, Deletion},
+};
 use crate::{
     arguments::{self, Cluster, Replicas},
     client::{Edit, Error, Key, Kind, Update},
@@ -213,7 +216,7 @@ impl Counter {
         match self {
             Self::Add { change, by } => change.apply(Kind::Counter, [Ok(Edit::Increment(String::new(), by))]),
             Self::Get(subject) => subject.show(crdt::Kind::Counter),
-            Self::Delete(subject) => subject.edit(Kind::Counter, vec![Edit::Clear], None, None),
+            Self::Delete(subject) => subject.delete(Kind::Counter),
         }
     }
 }
@@ -228,7 +231,7 @@ impl Set {
                 change.apply(Kind::Set, members.iter().map(|member| change.text("member", member).map(Edit::Remove)))
             }
             Self::Get(subject) => subject.show(crdt::Kind::Set),
-            Self::Delete(subject) => subject.edit(Kind::Set, vec![Edit::Clear], None, None),
+            Self::Delete(subject) => subject.delete(Kind::Set),
         }
     }
 }
@@ -256,7 +259,7 @@ impl Map {
             }
             Self::Get(subject) => subject.show(crdt::Kind::Map),
             Self::Top { subject, limit } => subject.show_top(limit),
-            Self::Delete(subject) => subject.edit(Kind::Map, vec![Edit::Clear], None, None),
+            Self::Delete(subject) => subject.delete(Kind::Map),
         }
     }
 }
@@ -297,13 +300,23 @@ impl Subject {
         idempotency_key: Option<IdempotencyKey>,
     ) -> Result<Exit, CommandError> {
         let (address, consistency) = (self.key.address()?, self.replicas.consistency());
-        let did = if edits == [Edit::Clear] { "deleted" } else { "stored" };
         self.session.run(&self.cluster, async |connection| {
             let bucket = connection.bucket(Key::from(&address), consistency).with_idempotency_key(idempotency_key);
             let update = bucket.edit(address.key.clone(), kind, edits);
             let written = ttl.into_iter().fold(update.n(consistency.n), Update::ttl).await?;
             let receipt = connection.describe(&written.receipt);
-            self.cluster.output.print(&stored_as_json(did, &written, &receipt), &format!("{did}: {receipt}"))
+            self.cluster.output.print(&stored_as_json("stored", &written, &receipt), &format!("stored: {receipt}"))
+        })
+    }
+
+    fn delete(&self, kind: Kind) -> Result<Exit, CommandError> {
+        let (address, consistency) = (self.key.address()?, self.replicas.consistency());
+        self.session.run(&self.cluster, async |connection| {
+            let key = Key::from(&address);
+            let before = deletion::versions(connection, key, consistency).await;
+            let update = connection.bucket(key, consistency).edit(address.key.clone(), kind, vec![Edit::Clear]);
+            let written = update.n(consistency.n).await?;
+            Deletion::of(before.map(|before| !before.is_empty())).print(connection, self.cluster.output, &written)
         })
     }
 
