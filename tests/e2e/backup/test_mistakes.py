@@ -95,7 +95,7 @@ def test_a_drop_is_refused_by_protection_and_undone_although_the_bucket_was_writ
         command("bucket set default --deletion-protection off")
         command("bucket drop default --yes")
         db.put("0", "new")
-        assert command("backup restore --only-missing", tmp_path).items() >= {"keys": 2, "kept": 1}.items()
+        assert command("backup restore --only-missing --yes", tmp_path).items() >= {"keys": 2, "kept": 1}.items()
         with pytest.raises(quorate.ForbiddenError, match="deletion protection"):
             db.empty_bucket("default")
         assert (settings(), db.get("0").value, len(command.dump())) == (expected, b"new", 3)
@@ -112,7 +112,7 @@ def test_settings_that_were_removed_on_purpose_stay_removed_although_no_key_surv
         command("backup create", tmp_path)
         command("bucket set default --conflict-rule siblings --max-bytes 0 --yes")
         command(change)
-        command("backup restore --bucket default", tmp_path)
+        command("backup restore --bucket default --yes", tmp_path)
         described = command("bucket describe default")
         assert (described["conflict_rule"], bool(described["limits"]["stored_bytes"])) == ("siblings", False)
         assert "old" in command.dump("--readable")[0]

@@ -110,7 +110,9 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
             command(f"backup restore --bucket shop {options}", tmp_path)
             assert len(command.dump()) == count
         command("kv put session newer --bucket shop")
-        command("backup restore --bucket shop,seats --bucket prefs", tmp_path)
+        assert "--yes" in command.run("backup restore --bucket shop", tmp_path, code=2)
+        assert "newer" in command.run("kv get session --bucket shop")
+        command("backup restore --bucket shop,seats --bucket prefs --yes", tmp_path)
         assert state(command, "--readable") == expected
         command("backup restore --bucket seats --as-bucket copy", tmp_path)
         assert command("bucket describe copy")["conflict_rule"] == "strong"

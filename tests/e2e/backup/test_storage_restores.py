@@ -26,7 +26,7 @@ def test_options_are_restored_except_into_a_bucket_that_has_keys(tmp_path):
         target.run("kv load - --bucket carts", stdin=lines(1))
         before = options(target, "carts")
         for name in ("copy", "carts"):
-            target.run(f"backup restore --bucket default --as-bucket {name}", tmp_path)
+            target.run(f"backup restore --bucket default --as-bucket {name} --yes", tmp_path)
             assert target(f"bucket describe {name}")["keys"] == 300
         assert options(target, "default") == options(target, "copy") == options(source, "default")
         assert options(target, "carts") == before
