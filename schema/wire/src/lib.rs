@@ -11,6 +11,8 @@
 //! Proto interface. [`Tls`] adds encryption. The bootstrap object authenticates and authorizes the caller, and then
 //! calls [`ConnectionHandle::admit`]; until then, stricter limits apply.
 //!
+//! [`Arrivals`] dates the input of protocols whose requests carry no deadline: HTTP and the Redis protocol.
+//!
 //! # Use each connection in one direction
 //!
 //! At its limit of calls in flight, a connection stops reading until a call has been answered, so it does not see any
@@ -26,6 +28,7 @@
 //! and [`DirectCalls`] may be made from any.
 
 mod address;
+mod arrival;
 mod budget;
 mod calls;
 mod cancel;
@@ -45,11 +48,14 @@ mod reader;
 mod resolver;
 mod shared_socket;
 mod socket;
+mod stalls;
+mod tcp_info;
 mod time;
 mod tls;
 mod writer;
 
 pub use address::{bare_address, endpoint};
+pub use arrival::{Arrival, Arrivals};
 pub use budget::Budget;
 pub use cancel::{new_client, new_client_from_rc};
 pub use close_reason::CloseReason;
@@ -61,6 +67,8 @@ pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
 pub use resolver::Resolver;
 pub use socket::{limit_retransmission, listen_reuseport, tune};
+pub use stalls::StallLog;
+pub use tcp_info::acknowledge_now;
 pub use time::{TIMES, parse_seconds};
 pub use tls::{
     Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_resolved, open_within,

@@ -2,6 +2,7 @@
 //! several workers can share one port. Only this file uses `socket2`.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -77,16 +78,34 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+impl crate::Socket {
+    /// The connection below any encryption.
+    pub fn tcp_stream(&self) -> &TcpStream {
+        match self {
+            Self::Plain(stream) => stream,
+            Self::Encrypted(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Whether input is waiting. It asks the kernel, because the runtime's readiness is out of date after a stall.
+    pub fn has_unread(&self) -> bool {
+        if matches!(self, Self::Encrypted(stream) if !stream.get_ref().1.wants_read()) {
+            return true;
+        }
+        match SockRef::from(self.tcp_stream()).peek(&mut [MaybeUninit::uninit()]) {
+            Ok(bytes) => bytes > 0,
+            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+        }
+    }
+}
+
 /// Ends the connection if the peer acknowledges none of the sent data for `limit`, and discards that data. Otherwise
 /// the kernel keeps retransmitting it even after the socket is closed. This has an effect only on Linux.
 ///
 /// # Errors
 /// Those of the operating system.
 pub fn limit_retransmission(socket: &crate::Socket, limit: Duration) -> io::Result<()> {
-    let stream = match socket {
-        crate::Socket::Plain(stream) => stream,
-        crate::Socket::Encrypted(stream) => stream.get_ref().0,
-    };
+    let stream = socket.tcp_stream();
     #[cfg(any(target_os = "linux", target_os = "android"))]
     SockRef::from(stream).set_tcp_user_timeout(Some(limit))?;
     #[cfg(not(any(target_os = "linux", target_os = "android")))]

@@ -21,14 +21,13 @@ use tokio::{
 
 use super::{
     Gateway,
-    arrival::Arrivals,
     memory::ConnectionMemory,
     router::{self, Connection},
     sessions::Origin,
     socket::LingeringSocket,
 };
 use server::WorkerHandle;
-use wire::{Certificate, Socket, Tls};
+use wire::{Arrivals, Certificate, Socket, Tls};
 
 /// The log target of earlier releases, on which operators' log filters rely.
 const LOG_TARGET: &str = "cli::http::accepting";
@@ -99,7 +98,7 @@ async fn serve(
     // From the runtime that has accepted it to that of the worker.
     let stream = stream.into_std().and_then(TcpStream::from_std).map_err(|error| error.to_string())?;
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
-    let mut arrivals = Arrivals::new(worker, &stream);
+    let mut arrivals = Arrivals::new(worker.stalls(), &stream);
     let begun =
         timeout(BEGIN_TIMEOUT, begin(&gateway, stream)).await.map_err(|_| "TLS handshake timed out".to_owned())?;
     let (socket, certificate) = begun.map_err(|error| error.to_string())?;

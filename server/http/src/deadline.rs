@@ -17,13 +17,13 @@ use axum::http::{HeaderMap, HeaderName, Version, request::Parts};
 use tokio::{task::yield_now, time::timeout};
 
 use super::{
-    arrival::Arrival,
     lateness::{Late, Timing},
     problem::Problem,
     router::Connection,
 };
 use admin::format;
 use server::process::clock::wall_ms;
+use wire::Arrival;
 
 const DEADLINE: HeaderName = HeaderName::from_static("quorate-deadline");
 

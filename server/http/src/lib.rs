@@ -31,7 +31,6 @@ mod sessions;
 mod slots;
 mod socket;
 mod streaming;
-mod tcp_info;
 mod types;
 
 use std::{

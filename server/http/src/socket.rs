@@ -17,11 +17,8 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-use super::{
-    arrival::{Arrival, Arrivals, tcp_stream},
-    tcp_info::acknowledge_now,
-};
-use wire::Socket;
+use super::arrival::estimate;
+use wire::{Arrival, Arrivals, Socket, acknowledge_now};
 
 /// Input is discarded until none has arrived for this long, and at most for [`LINGER_MAX`].
 const LINGER_IDLE: Duration = Duration::from_millis(250);
@@ -61,7 +58,7 @@ impl LingeringSocket {
 impl SocketState {
     pub(super) fn estimate_arrival(&self, head: &Parts, arrival: Arrival) -> std::time::Instant {
         let Some(socket) = self.socket.upgrade() else { return arrival.earliest };
-        self.arrivals.borrow().estimate(&socket.borrow(), head, arrival)
+        estimate(&self.arrivals.borrow(), &socket.borrow(), head, arrival)
     }
 
     /// Whether the client has closed its side, with a FIN or with TLS's `close_notify`.
@@ -71,7 +68,7 @@ impl SocketState {
         if socket.has_received_close_notify() {
             return true;
         }
-        let readiness = tcp_stream(&socket).ready(Interest::READABLE).now_or_never();
+        let readiness = socket.tcp_stream().ready(Interest::READABLE).now_or_never();
         readiness.is_some_and(|readiness| readiness.ok().is_none_or(|readiness| readiness.is_read_closed()))
     }
 
@@ -85,7 +82,7 @@ impl SocketState {
         }
         for _ in 0..HANG_UP_ROUNDS_MAX {
             let Some(socket) = self.socket.upgrade().filter(|_| !self.is_read_closed()) else { return };
-            let round_trip = acknowledge_now(tcp_stream(&socket.borrow()));
+            let round_trip = acknowledge_now(socket.borrow().tcp_stream());
             drop(socket);
             let read_bytes = self.arrivals.borrow().read_bytes;
             sleep((round_trip + HANG_UP_SLACK).min(HANG_UP_WAIT_MAX)).await;

@@ -24,7 +24,7 @@ use tokio::{
     task::{AbortHandle, spawn_local},
     time::{sleep, timeout_at},
 };
-use wire::Certificate;
+use wire::{Certificate, StallLog};
 
 use super::{
     CallOptions, ConnectionQuota, Driver, Intake, Results, StartedOperations, local_writes::TrackedOperation, refusal,
@@ -110,17 +110,18 @@ impl WorkerHandle {
         self.0.node.membership.clock.settled().await;
     }
 
+    pub fn stalls(&self) -> &StallLog {
+        self.0.node.stalls.log(self.0.number)
+    }
+
     /// The longest wait in a stall of this worker for a request that arrived at this time.
     pub fn longest_stall_since(&self, arrived: Instant) -> Duration {
-        let node = &self.0.node;
-        Duration::from_millis(node.stalls.log(self.0.number).longest_ms(node.clock.tick_of(arrived), self.0.now()))
+        self.stalls().longest(arrived, Instant::now())
     }
 
     /// Since when input may have been waiting for this worker: the start of a stall that has just ended, or else now.
     pub fn backlog_start(&self) -> Instant {
-        let node = &self.0.node;
-        let start = node.stalls.log(self.0.number).backlog_start(self.0.now());
-        start.map_or_else(Instant::now, |start| node.clock.instant_of(start))
+        self.stalls().backlog_start(Instant::now())
     }
 
     /// The caller of an accepted connection. Its certificate, if any, was issued by a CA that this node trusts.

@@ -205,7 +205,7 @@ impl Driver {
     }
 
     fn stall_ms(&self, since: Instant) -> u64 {
-        self.node.stalls.log(self.number).longest_ms(self.node.clock.tick_of(since), self.now())
+        self.node.stalls.log(self.number).longest(since, Instant::now()).as_millis() as u64
     }
 
     /// When each owner of a key has answered, and what its disk and its connection take at this moment.

@@ -9,9 +9,9 @@ use tokio::net::TcpStream;
 const RESOLUTION_MS: u64 = 10;
 
 /// When a connection last carried data in each direction, or else when it was established.
-pub(super) struct LastData {
-    pub(super) sent: Instant,
-    pub(super) received: Instant,
+pub(crate) struct LastData {
+    pub(crate) sent: Instant,
+    pub(crate) received: Instant,
 }
 
 /// The start of Linux's `struct tcp_info`, which is the same on all architectures.
@@ -29,7 +29,7 @@ struct TcpInfo {
     min_rtt_micros: u32,
 }
 
-pub(super) fn last_data(stream: &TcpStream) -> Option<LastData> {
+pub(crate) fn last_data(stream: &TcpStream) -> Option<LastData> {
     let (now, info) = (Instant::now(), tcp_info(stream)?);
     let ago = |ms: u32| now.checked_sub(Duration::from_millis(u64::from(ms) + RESOLUTION_MS));
     Some(LastData { sent: ago(info.last_data_sent)?, received: ago(info.last_data_recv)? })
@@ -37,7 +37,7 @@ pub(super) fn last_data(stream: &TcpStream) -> Option<LastData> {
 
 /// Sends an ACK that the kernel is delaying. Returns how soon input that was waiting for it should have arrived: the
 /// round-trip time and a half, or zero if that is unknown.
-pub(super) fn acknowledge_now(stream: &TcpStream) -> Duration {
+pub fn acknowledge_now(stream: &TcpStream) -> Duration {
     // It fails only for a connection that has ended.
     #[cfg(target_os = "linux")]
     let _ = stream.set_quickack(true);
