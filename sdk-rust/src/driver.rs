@@ -341,6 +341,7 @@ impl Driver {
                 self.connections.borrow_mut().insert(link, connection);
                 self.input(|engine, now| {
                     engine.channels.insert(link, channel);
+                    engine.adopt_time(now, config.clock.now());
                     engine.connected(now, link, &limits, wall_ms);
                 });
                 self.receive(link, &handle, answers).await;

@@ -57,6 +57,13 @@ impl Stamps {
         }
     }
 
+    /// Replaces the initial time, unless a write has used it.
+    pub(super) fn adopt_time(&mut self, now: Instant, wall: Duration) {
+        if self.last == 0 {
+            self.origin = (now, clock(wall));
+        }
+    }
+
     /// Takes the lowest lane that is free for a key.
     pub(super) fn take_lane(&mut self, key: StoreKey, now: Instant) -> Lane {
         let busy = self.busy.entry(key).or_default();

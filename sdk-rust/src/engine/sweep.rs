@@ -91,6 +91,12 @@ impl Engine {
         self.close_if_unwanted(now, link);
     }
 
+    /// Bases the first stamps on the cluster's time. Nodes accept stamps that are slightly ahead, so they would never
+    /// correct a fast system clock, and the client's versions would seem newer than they are.
+    pub(crate) fn adopt_time(&mut self, now: Instant, wall: Duration) {
+        self.stamps.adopt_time(now, wall);
+    }
+
     /// Replaces all connections, each as soon as no call is in flight on it.
     pub(crate) fn renew_connections(&mut self, now: Instant) {
         for at in 0..self.links.len() {
