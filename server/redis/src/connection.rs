@@ -1,24 +1,34 @@
-//! Reads a connection's requests, runs them in order, and writes their replies.
+//! Runs a connection's requests in order, each within its [`Deadline`].
 //!
-//! It keeps reading while replies are unread, because many clients send a whole pipeline before they read.
+//! As in Redis, a request runs even if its caller has closed the connection: many programs exit without awaiting their
+//! last commands. Only the deadline stops a request whose caller has given up.
 
-use std::{collections::VecDeque, future::poll_fn, io, pin::Pin, rc::Rc, task::Poll, time::Duration};
+use std::{
+    collections::VecDeque,
+    io,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{FutureExt, future::LocalBoxFuture};
 use tokio::{
-    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split},
+    net::TcpStream,
     select,
     sync::watch,
-    time::{Instant, sleep, timeout},
+    task::yield_now,
+    time::{sleep, timeout, timeout_at},
 };
-use wire::Socket;
+use wire::{Arrivals, Socket, StallLog};
 
 use crate::{
     BUFFER_BYTES_MAX,
-    memory::Share,
+    commands::is,
+    deadline::{Deadline, LATE},
+    link::Link,
+    memory::{FULL, OUT_OF_MEMORY, Share, work_bytes},
     reply::{Reply, TOO_LARGE, error},
-    request::{Malformed, Parser},
+    request::Malformed,
     server::Shared,
     session::{Action, Session},
 };
@@ -27,210 +37,208 @@ use crate::{
 /// order.
 const PIPELINE_MAX: usize = 64;
 
-/// An idle connection keeps a buffer of `READ_BYTES`, and none larger than `KEPT_BYTES_MAX`.
-const READ_BYTES: usize = 4 << 10;
-const KEPT_BYTES_MAX: usize = 8 << 10;
+/// How long a connection may run commands before other connections, and its own socket, get a turn.
+const TURN: Duration = Duration::from_millis(5);
 
-/// How long a caller may leave its replies unread while the reply buffer is full or the connection is closing.
-const STALL_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How long a socket stays open after its last reply. Input on a closed socket triggers a TCP reset, which discards
-/// unread replies.
-const LINGER: Duration = Duration::from_secs(5);
-
-/// The idle timeout for callers that have not authenticated with the cluster.
+/// The time limit of a TLS handshake, and the idle timeout for callers that have not authenticated with the cluster.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A client repeats a pipeline that is cut in two. So a draining connection reads on until it is silent for this long
+/// between requests, but at most for [`DRAIN_READING`].
+const DRAIN_SILENCE: Duration = Duration::from_millis(50);
+const DRAIN_READING: Duration = Duration::from_secs(2);
+
+/// How often the proxy records that it runs. Input that waited in a stall can seem older by this much.
+const TICK: Duration = Duration::from_millis(100);
 
 struct Connection {
     shared: Rc<Shared>,
     session: Session,
-    reader: ReadHalf<Socket>,
-    writer: WriteHalf<Socket>,
-    parser: Parser,
-    input: BytesMut,
-    output: BytesMut,
-    /// Whether the writer must be flushed, because TLS has a buffer of its own.
-    needs_flush: bool,
-    /// The names and future replies of the commands in flight, and the key of the last.
-    pending: VecDeque<(Bytes, LocalBoxFuture<'static, Reply>)>,
+    link: Link,
+    draining: watch::Receiver<bool>,
+    reads_until: Option<Instant>,
+    /// The commands in flight, and the key of the last.
+    pending: VecDeque<Pending>,
     last_key: Bytes,
-    /// The requests since the input was last exhausted.
+    /// The requests since the connection was last idle.
     batch_requests: usize,
-    answered_at: Instant,
-    memory: Share,
+    turn_began: Instant,
 }
 
-pub(crate) async fn serve(
-    socket: Socket,
-    shared: Rc<Shared>,
-    is_trusted: bool,
-    mut draining: watch::Receiver<bool>,
-) -> io::Result<()> {
-    let (reader, writer) = split(socket);
+struct Pending {
+    name: Bytes,
+    reply: LocalBoxFuture<'static, Reply>,
+    _memory: Share,
+}
+
+/// Must run on the thread that serves the connections.
+pub(crate) async fn log_stalls(stalls: StallLog) {
+    loop {
+        sleep(stalls.tick(Instant::now(), TICK)).await;
+    }
+}
+
+pub(crate) async fn serve(stream: TcpStream, shared: Rc<Shared>, draining: watch::Receiver<bool>) -> io::Result<()> {
+    // A caller that has already reset the connection has no address.
+    let is_local = stream.peer_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
+    let is_trusted = shared.config.is_insecure || shared.config.listen.ip().is_loopback() || is_local;
+    let mut arrivals = Arrivals::new(&shared.stalls, &stream);
+    let socket = match &shared.tls {
+        Some(tls) => {
+            let (socket, _) = timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream))).await??;
+            arrivals.note_handshake();
+            socket
+        }
+        None => Socket::Plain(stream),
+    };
     let mut connection = Connection {
         session: Session::new(Rc::clone(&shared), is_trusted),
-        memory: Share::of(&shared.metrics.buffered_bytes),
+        link: Link::new(Rc::clone(&shared), socket, arrivals),
         shared,
-        reader,
-        writer,
-        parser: Parser::default(),
-        input: BytesMut::new(),
-        output: BytesMut::new(),
-        needs_flush: false,
+        draining,
+        reads_until: None,
         pending: VecDeque::new(),
         last_key: Bytes::new(),
         batch_requests: 0,
-        answered_at: Instant::now(),
+        turn_began: Instant::now(),
     };
-    while connection.receive(&mut draining).await? && connection.answer_all(&draining).await? {}
-    connection.send_until(0).await?;
-    connection.writer.shutdown().await?;
-    let linger = LINGER.saturating_sub(connection.answered_at.elapsed());
-    drop(timeout(linger, tokio::io::copy(&mut connection.reader, &mut tokio::io::sink())).await);
-    Ok(())
+    let last_error = connection.answer_all().await;
+    connection.finish_pending(0).await;
+    if let Some(reply) = last_error {
+        connection.link.add_reply(&reply, connection.session.protocol);
+    }
+    connection.link.close().await
 }
 
 impl Connection {
-    /// Sends replies until more input arrives. Returns `false` if none will.
-    async fn receive(&mut self, draining: &mut watch::Receiver<bool>) -> io::Result<bool> {
-        loop {
-            self.check_memory()?;
-            self.input.reserve(READ_BYTES);
-            let has_output = !self.output.is_empty() || self.needs_flush;
-            select! {
-                biased;
-                sent = send(&mut self.writer, &mut self.output, &mut self.needs_flush), if has_output => sent?,
-                _ = draining.wait_for(|is_draining| *is_draining) => return Ok(false),
-                read = self.reader.read_buf(&mut self.input) => return Ok(read? > 0),
-                () = sleep(LOGIN_TIMEOUT), if !self.session.is_admitted() => return Ok(false),
+    /// Returns the error that ends the connection, if there is one.
+    async fn answer_all(&mut self) -> Option<Reply> {
+        while !self.session.has_quit {
+            if *self.draining.borrow() {
+                let now = Instant::now();
+                self.link.input.has_ended |= now >= *self.reads_until.get_or_insert(now + DRAIN_READING);
+            }
+            if self.turn_began.elapsed() > TURN {
+                self.link.during(yield_now()).await;
+                self.turn_began = Instant::now();
+            }
+            self.link.ahead_bytes_max = self.session.request_bytes_max();
+            match self.link.input.next(self.session.request_bytes_max()) {
+                Ok(Some((request, arrived))) => {
+                    self.batch_requests += 1;
+                    self.answer(request, Deadline::after(arrived, self.shared.config.timeout)).await;
+                }
+                Ok(None) if self.link.input.has_ended => return self.link.is_out_of_memory.then_some(OUT_OF_MEMORY),
+                Ok(None) => self.receive().await,
+                Err(Malformed(reason)) => {
+                    self.shared.metrics.refuse(b"protocol", reason);
+                    return Some(error(format!("ERR Protocol error: {reason}")));
+                }
             }
         }
+        None
     }
 
-    /// Answers the complete requests. Returns whether the connection stays open.
-    async fn answer_all(&mut self, draining: &watch::Receiver<bool>) -> io::Result<bool> {
-        let is_large = self.input.capacity() > KEPT_BYTES_MAX;
-        self.batch_requests = 0;
-        while !self.session.has_quit && !*draining.borrow() {
-            let request = match self.parser.next(&mut self.input, self.session.request_bytes_max()) {
-                Ok(Some(request)) => request,
-                Ok(None) if self.pending.is_empty() => break,
-                // That may read more input.
-                Ok(None) => {
-                    self.finish_pending(0).await?;
-                    continue;
-                }
-                Err(Malformed(reason)) => {
-                    self.finish_pending(0).await?;
-                    self.shared.metrics.refuse(b"protocol", reason);
-                    error(format!("ERR Protocol error: {reason}")).encode(self.session.protocol, &mut self.output);
-                    return Ok(false);
-                }
-            };
-            self.batch_requests += 1;
-            self.answer(request).await?;
+    /// Waits for input, or for the next reply.
+    async fn receive(&mut self) {
+        if let Some(first) = self.pending.front_mut() {
+            select! {
+                biased;
+                reply = &mut first.reply => self.finish_first(reply),
+                () = self.link.receive() => {}
+            }
+            return;
         }
-        self.finish_pending(0).await?;
-        if is_large && self.input.is_empty() {
-            self.input = BytesMut::new();
+        let is_between_requests = self.link.input.bytes() == 0 && !self.session.is_in_transaction();
+        if is_between_requests {
+            self.batch_requests = 0;
         }
-        Ok(!self.session.has_quit)
+        let patience = match self.reads_until {
+            Some(_) if is_between_requests => Some(DRAIN_SILENCE),
+            Some(until) => Some(until.saturating_duration_since(Instant::now())),
+            None => (!self.session.is_admitted()).then_some(LOGIN_TIMEOUT),
+        };
+        select! {
+            biased;
+            () = self.link.receive() => {}
+            _ = self.draining.wait_for(|is_draining| *is_draining), if self.reads_until.is_none() => {}
+            () = sleep(patience.unwrap_or_default()), if patience.is_some() => self.link.input.has_ended = true,
+        }
+        self.turn_began = Instant::now();
     }
 
-    async fn answer(&mut self, request: Vec<Bytes>) -> io::Result<()> {
+    async fn answer(&mut self, request: Vec<Bytes>, deadline: Deadline) {
         let name = request[0].clone();
+        let memory = match self.admit(&request, deadline).await {
+            Ok(memory) => memory,
+            Err(reply) => {
+                self.finish_pending(0).await;
+                self.session.refuse(&request);
+                return self.add_reply(&name, reply);
+            }
+        };
         match self.session.classify(request) {
             Action::OnKey(key, plan, queues) => {
                 // The queue of a key keeps the order of its own commands.
-                let may_overlap = key == self.last_key || self.session.has_independent_keys();
-                self.finish_pending(if may_overlap { PIPELINE_MAX - 1 } else { 0 }).await?;
-                self.pending.push_back((name, plan.start(&queues, key.clone()).boxed_local()));
+                if key != self.last_key && !self.session.has_independent_keys() {
+                    self.finish_pending(0).await;
+                }
+                let reply = plan.start(&queues, key.clone(), deadline).boxed_local();
+                self.pending.push_back(Pending { name, reply, _memory: memory });
                 self.last_key = key;
-                Ok(())
             }
             Action::Alone(request) => {
-                self.finish_pending(0).await?;
+                self.finish_pending(0).await;
                 // Boxed, so that an idle connection does not hold its state.
-                let reply = Box::pin(self.session.execute(request)).await;
-                self.add_reply(&name, reply).await
+                let reply = self.link.during(Box::pin(self.session.execute(request, deadline))).await;
+                self.add_reply(&name, reply);
             }
         }
     }
 
-    async fn finish_pending(&mut self, left: usize) -> io::Result<()> {
-        while self.pending.len() > left {
-            let Some((name, mut reply)) = self.pending.pop_front() else { break };
-            let reply = match (&mut reply).now_or_never() {
-                Some(reply) => reply,
-                None => {
-                    // Earlier replies need not wait for this one.
-                    send(&mut self.writer, &mut self.output, &mut self.needs_flush).now_or_never().transpose()?;
-                    reply.await
-                }
-            };
-            self.add_reply(&name, reply).await?;
+    /// Waits until there is room for a request and its reply.
+    async fn admit(&mut self, request: &[Bytes], deadline: Deadline) -> Result<Share, Reply> {
+        let (bytes, mut memory) = (work_bytes(request), Share::of(&self.shared.metrics.buffered_bytes));
+        let may_overlap = memory.allows_ahead(bytes);
+        // Its arguments are in memory already.
+        memory.resize(request.iter().map(Bytes::len).sum());
+        self.finish_pending(if may_overlap { PIPELINE_MAX - 1 } else { 0 }).await;
+        if self.link.is_full() {
+            deadline.check()?;
+            timeout_at(deadline.begin_by.into(), self.link.make_room()).await.map_err(|_| LATE)?;
         }
-        Ok(())
+        memory.resize(0);
+        memory.grow(bytes).inspect_err(|_| self.shared.metrics.refuse(b"buffers", FULL))?;
+        Ok(memory)
     }
 
-    async fn add_reply(&mut self, name: &[u8], reply: Reply) -> io::Result<()> {
+    async fn finish_pending(&mut self, left: usize) {
+        while self.pending.len() > left {
+            let reply = self.link.during(&mut self.pending[0].reply).await;
+            self.finish_first(reply);
+        }
+    }
+
+    fn finish_first(&mut self, reply: Reply) {
+        if let Some(Pending { name, .. }) = self.pending.pop_front() {
+            self.add_reply(&name, reply);
+        }
+    }
+
+    fn add_reply(&mut self, name: &[u8], reply: Reply) {
         let reply = if reply.bytes() > BUFFER_BYTES_MAX { TOO_LARGE } else { reply };
         self.shared.metrics.count(name, &reply);
+        let is_in_batch = || self.batch_requests > 1 || is(name, "EXEC") || self.link.has_input();
         let reply = match reply {
-            // go-redis would repeat the whole pipeline, including the commands that have succeeded.
-            Reply::Error(text) if text.starts_with("TRYAGAIN") && self.is_pipelined() => {
+            // go-redis would repeat the whole pipeline, including the commands that have succeeded, or a transaction
+            // without its `WATCH`.
+            Reply::Error(text) if text.starts_with("TRYAGAIN") && is_in_batch() => {
                 error(text.replacen("TRYAGAIN", "UNAVAILABLE", 1))
             }
             reply => reply,
         };
-        self.answered_at = Instant::now();
-        reply.encode(self.session.protocol, &mut self.output);
-        drop(reply);
-        self.check_memory()?;
-        self.send_until(BUFFER_BYTES_MAX).await
+        self.link.input.arrivals.note_response();
+        self.link.add_reply(&reply, self.session.protocol);
     }
-
-    fn is_pipelined(&mut self) -> bool {
-        // More may have arrived meanwhile. An error or the end of the input shows again at the next read.
-        if self.input.is_empty() {
-            drop(self.reader.read_buf(&mut self.input).now_or_never());
-        }
-        self.batch_requests > 1 || !self.input.is_empty() || self.parser.bytes() > 0
-    }
-
-    async fn send_until(&mut self, left_bytes: usize) -> io::Result<()> {
-        while self.output.len() > left_bytes || left_bytes == 0 && self.needs_flush {
-            let sent = timeout(STALL_TIMEOUT, send(&mut self.writer, &mut self.output, &mut self.needs_flush)).await;
-            sent.inspect_err(|_| self.shared.metrics.refuse(b"buffers", "a caller did not read its replies"))??;
-        }
-        Ok(())
-    }
-
-    fn check_memory(&mut self) -> io::Result<()> {
-        let bytes = self.parser.bytes() + self.input.len() + self.output.len() + self.session.queued_bytes();
-        if !self.memory.resize(bytes) {
-            let reason = "requests and unread replies fill the proxy's memory; a connection was closed";
-            self.shared.metrics.refuse(b"buffers", reason);
-            return Err(io::ErrorKind::OutOfMemory.into());
-        }
-        Ok(())
-    }
-}
-
-/// Makes some progress with the output. It can be cancelled without loss.
-async fn send(writer: &mut WriteHalf<Socket>, output: &mut BytesMut, needs_flush: &mut bool) -> io::Result<()> {
-    poll_fn(|context| {
-        if output.is_empty() {
-            return Pin::new(&mut *writer).poll_flush(context).map_ok(|()| *needs_flush = false);
-        }
-        let written = std::task::ready!(Pin::new(&mut *writer).poll_write(context, output))?;
-        let is_large = output.capacity() > KEPT_BYTES_MAX || output.len() > KEPT_BYTES_MAX;
-        output.advance(written);
-        if is_large && output.is_empty() {
-            *output = BytesMut::new();
-        }
-        *needs_flush = true;
-        Poll::Ready(if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) })
-    })
-    .await
 }

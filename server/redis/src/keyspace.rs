@@ -1,20 +1,25 @@
-//! The commands that scan a database: `SCAN`, `KEYS`, `DBSIZE` and `FLUSHDB`. None of them sees a snapshot.
+//! The commands that scan a database: `SCAN`, `KEYS` and `DBSIZE`. None of them sees a snapshot.
 
-use std::{future::ready, rc::Rc};
+use std::future::ready;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
-use quorate::{Scan, Scanned, buckets::list_options};
+use futures_util::TryStreamExt;
+use quorate::{Scan, Scanned, Segment};
 
 use crate::{
     BUFFER_BYTES_MAX, KEY_BYTES_MAX,
-    commands::{delete, integer, is},
+    commands::{integer, is},
+    deadline::Deadline,
     glob,
-    queue::{Failure, Guard, Queues, Step, Work},
-    reply::{OK, Reply, SYNTAX, TOO_LARGE, error, refusal},
+    memory::Share,
+    queue::Queues,
+    reply::{Reply, SYNTAX, TOO_LARGE, error, refusal},
     state::Value,
-    transaction::{KEYS_IN_FLIGHT, Outcome},
 };
+
+/// `SCAN` reads the segments with this many leading bits in turn, so that its cursor advances even if it finds no key
+/// before its deadline.
+const SEGMENT_BITS: u32 = 4;
 
 /// The width of a `SCAN` cursor, which is the leading bits of the next key's hash. Such a cursor needs no state, works
 /// at any proxy, and fits a JavaScript number.
@@ -28,7 +33,7 @@ const PAGE_KEYS_MAX: i64 = 10_000;
 /// Maximum pattern length: four times the longest key. Matching time grows with the product of the two lengths.
 const PATTERN_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
 
-pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes]) -> Result<Reply, Reply> {
+pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
     let cursor = str::from_utf8(&arguments[0]).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.filter(|cursor| cursor >> CURSOR_BITS == 0).ok_or_else(|| error("ERR invalid cursor"))?;
     let (mut pattern, mut count, mut kind) = (&b"*"[..], PAGE_KEYS_MIN, None);
@@ -40,67 +45,97 @@ pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes]) -> Result<Reply, 
             _ => return Err(SYNTAX),
         }
     }
-    let mut scan = begin(queues, pattern)?;
-    if let Some(before) = (cursor << (u64::BITS - CURSOR_BITS)).checked_sub(1) {
-        scan = scan.after(&format!("{:f<64}", format!("{before:016x}")));
-    }
-    if kind.is_some() {
-        scan = scan.values();
-    }
-    let (mut keys, mut left, mut last, mut next) = (Vec::new(), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX), 0, 0);
-    while let Some(scanned) = scan.try_next().await? {
-        let position = position_of(&scanned);
-        // A page can't end between keys that have the same cursor value.
-        if left <= 0 && position != last {
-            next = position;
-            break;
+    deadline.check()?;
+    let (mut keys, mut left, mut reached) = (Keys::new(queues), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX), cursor);
+    let page = async {
+        let (_permit, shift) = (queues.scans.acquire().await, CURSOR_BITS - SEGMENT_BITS);
+        for index in cursor >> shift..1 << SEGMENT_BITS {
+            let segment = Segment::new(index as u32, 1 << SEGMENT_BITS).expect("the index is in range");
+            let mut scan = begin(queues, pattern)?.segment(segment);
+            if cursor > index << shift {
+                let before = (cursor << (u64::BITS - CURSOR_BITS)) - 1;
+                scan = scan.after(&format!("{:f<64}", format!("{before:016x}")));
+            }
+            if kind.is_some() {
+                scan = scan.values();
+            }
+            reached = reached.max(index << shift);
+            while let Some(scanned) = scan.try_next().await? {
+                let position = position_of(&scanned);
+                // A page can't end between keys that have the same cursor value.
+                if left <= 0 && position != reached {
+                    return Ok(position);
+                }
+                (left, reached) = (left - 1, position);
+                let value = || scanned.found.as_ref()?.value().ok().map(|value| Value::decode(value.clone()));
+                if glob::matches(pattern, &scanned.key)
+                    && kind.is_none_or(|kind| value().is_some_and(|it| is(kind, it.kind())))
+                {
+                    keys.push(&scanned.key)?;
+                }
+            }
         }
-        (left, last) = (left - 1, position);
-        let value = || scanned.found.as_ref()?.value().ok().map(|value| Value::decode(value.clone()));
-        if glob::matches(pattern, &scanned.key) && kind.is_none_or(|kind| value().is_some_and(|it| is(kind, it.kind())))
-        {
-            keys.push(Reply::Bulk(Bytes::copy_from_slice(&scanned.key)));
-        }
-    }
-    Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)]))
+        Ok::<_, Reply>(0)
+    };
+    let next = match deadline.limit(page).await {
+        Some(next) => next?,
+        // The next page may repeat the last key, as in Redis.
+        None if reached > cursor => reached,
+        None => return Err(unfinished()),
+    };
+    Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys.replies)]))
 }
 
-pub(crate) async fn keys(queues: &Queues, pattern: &[u8]) -> Result<Reply, Reply> {
-    let (mut scan, mut keys, mut bytes) = (begin(queues, pattern)?, Vec::new(), 0);
-    while let Some(Scanned { key, .. }) = scan.try_next().await? {
-        if glob::matches(pattern, &key) {
-            bytes += key.len() + size_of::<Reply>();
-            keys.push(Reply::Bulk(Bytes::copy_from_slice(&key)));
+pub(crate) async fn keys(queues: &Queues, pattern: &[u8], deadline: Deadline) -> Result<Reply, Reply> {
+    deadline.check()?;
+    let all = async {
+        let _permit = queues.scans.acquire().await;
+        let (mut scan, mut keys) = (begin(queues, pattern)?, Keys::new(queues));
+        while let Some(Scanned { key, .. }) = scan.try_next().await? {
+            if glob::matches(pattern, &key) {
+                keys.push(&key)?;
+            }
         }
-        if bytes > BUFFER_BYTES_MAX {
-            return Err(TOO_LARGE);
-        }
-    }
-    Ok(Reply::Array(keys))
+        Ok(Reply::Array(keys.replies))
+    };
+    deadline.limit(all).await.ok_or_else(unfinished)?
 }
 
-pub(crate) async fn size(queues: &Queues) -> Result<Reply, Reply> {
-    Ok(Reply::Integer(begin(queues, b"*")?.try_fold(0, |count, _| ready(Ok(count + 1))).await?))
+pub(crate) async fn size(queues: &Queues, deadline: Deadline) -> Result<Reply, Reply> {
+    deadline.check()?;
+    let count = async {
+        let _permit = queues.scans.acquire().await;
+        Ok(Reply::Integer(begin(queues, b"*")?.try_fold(0, |count, _| ready(Ok(count + 1))).await?))
+    };
+    deadline.limit(count).await.ok_or_else(unfinished)?
 }
 
-/// `ASYNC` makes no difference: the keys are gone only once each is deleted.
-pub(crate) async fn flush(queues: &Rc<Queues>, options: &[Bytes]) -> Result<Reply, Reply> {
-    if options.len() > 1 || options.iter().any(|option| !is(option, "ASYNC") && !is(option, "SYNC")) {
-        return Err(SYNTAX);
+/// The keys of a reply, within the limits on its size and on memory.
+struct Keys {
+    replies: Vec<Reply>,
+    bytes: usize,
+    memory: Share,
+}
+
+impl Keys {
+    fn new(queues: &Queues) -> Self {
+        Self { replies: Vec::new(), bytes: 0, memory: Share::of(&queues.metrics.buffered_bytes) }
     }
-    let name = queues.bucket.name();
-    if list_options(&queues.client, false).await?.get(name).is_some_and(|options| options.deletion_protection) {
-        return Err(refusal(format!("bucket {name} has deletion protection; nothing was changed")));
+
+    fn push(&mut self, key: &[u8]) -> Result<(), Reply> {
+        let reply = Reply::Bulk(Bytes::copy_from_slice(key));
+        self.bytes += reply.memory_bytes();
+        self.memory.grow(reply.memory_bytes())?;
+        self.replies.push(reply);
+        if self.bytes > BUFFER_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
     }
-    let deletes = begin(queues, b"*")?.map(async |scanned| {
-        let key = scanned.map_err(|error| Failure { reply: error.into(), maybe_applied: false })?.key;
-        queues.submit(key, Work { steps: vec![Step::Command(delete, Vec::new())], guard: Guard::None }).await
-    });
-    let (mut deletes, mut outcome) = (std::pin::pin!(deletes.buffer_unordered(KEYS_IN_FLIGHT)), Outcome::default());
-    while let Some(result) = deletes.next().await {
-        outcome.add(result);
-    }
-    outcome.check().map(|()| OK)
+}
+
+/// Not `TRYAGAIN`, because a second attempt would take as long.
+fn unfinished() -> Reply {
+    refusal(
+        "the scan did not finish within --timeout; if the nodes are up, raise it, or iterate with SCAN instead of KEYS or DBSIZE",
+    )
 }
 
 fn begin(queues: &Queues, pattern: &[u8]) -> Result<Scan, Reply> {

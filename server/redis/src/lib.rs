@@ -5,18 +5,25 @@
 //! A command, transaction or script is a function from one key's state to its next state and a reply (`state`,
 //! `commands`, `script`). A `queue` per key applies all waiting commands between one read and one conditional write.
 //! `transaction` distributes commands to the queues of their keys, and `keyspace` implements the commands that scan. A
-//! `session` is the state of a `connection`.
+//! `session` is the state of a `connection`, whose `link` buffers its `input` and `output`. Each request has a `deadline`
+//! from its arrival, and counts against the `memory` limit until its reply is sent.
 //!
 //! Everything runs on one thread, except for the I/O thread of each user's client.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod addition;
 mod commands;
 mod connection;
+mod deadline;
+mod flush;
 mod glob;
+mod input;
 mod keyspace;
+mod link;
 mod memory;
 mod metrics;
+mod output;
 mod queue;
 mod reply;
 mod request;
@@ -26,12 +33,13 @@ mod session;
 mod state;
 mod transaction;
 mod users;
+mod work;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 pub use server::Proxy;
 
-/// The maximum size of one request, one transaction, one reply, and a connection's unread replies.
+/// The maximum size of one request, one transaction, one reply, and a connection's waiting requests or unread replies.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
 
 const KEY_BYTES_MAX: usize = 1_024;
@@ -51,7 +59,7 @@ pub struct Config {
     pub is_insecure: bool,
     pub connections_max: usize,
     pub has_scripts: bool,
-    /// How long a command may take, including retries.
+    /// How long a request may take from its arrival, including retries.
     pub timeout: Duration,
 }
 

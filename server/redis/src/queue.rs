@@ -3,7 +3,7 @@
 //! effect atomically, and callers of the same proxy do not conflict with each other.
 //!
 //! Jobs join a round only before its read. A job that joined later could miss a write that completed before the job
-//! began.
+//! began. No write is sent after the deadline of any job in it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -14,23 +14,35 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Bucket, Client, Context, Error, Lookup, cluster_clock::ClusterClock};
-use tokio::{sync::oneshot, task::spawn_local, time::sleep};
+use quorate::{Bucket, Client, Context, Error, cluster_clock::ClusterClock, hlc};
+use tokio::{
+    sync::{Mutex, Semaphore, oneshot},
+    task::spawn_local,
+    time::{sleep, timeout_at},
+};
 
 use crate::{
     BUFFER_BYTES_MAX,
-    commands::Handler,
-    memory::Share,
+    addition::{Addition, counter, is_additive},
+    deadline::{Deadline, LATE},
+    memory::{FULL, Share},
     metrics::Metrics,
-    reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
-    script::{Call, TIME_MAX},
+    reply::{Reply, TOO_LARGE, in_doubt, refusal, try_again},
     state::{Entry, Expiry, State, Value},
+    work::{Done, Guard, Version, Work},
 };
+
+/// Maximum number of rounds in flight, each of which holds a value, and of scans, which hold several pages.
+const ROUNDS_MAX: usize = 256;
+const SCANS_MAX: usize = 8;
+
+/// How long after its deadline a job waits for its round's error, which names the cause.
+const ERROR_WAIT: Duration = Duration::from_millis(50);
 
 /// Maximum number of jobs per round. It bounds the work that is repeated after a conflict, and how long other keys
 /// wait.
 const ROUND_JOBS_MAX: usize = 256;
-pub(crate) const TURN: Duration = Duration::from_millis(20);
+const TURN: Duration = Duration::from_millis(20);
 
 /// The upper bound of the random backoff after the first conflict. It doubles with each further conflict, up to a
 /// limit.
@@ -42,49 +54,18 @@ pub(crate) struct Queues {
     pub(crate) client: Client,
     pub(crate) bucket: Bucket,
     clock: ClusterClock,
-    timeout: Duration,
-    metrics: Arc<Metrics>,
+    pub(crate) timeout: Duration,
+    pub(crate) metrics: Arc<Metrics>,
+    rounds: Semaphore,
+    pub(crate) scans: Semaphore,
+    /// Held by the `FLUSHDB` that is deleting.
+    pub(crate) flushing: Mutex<()>,
+    /// The latest clock of the versions that were written, in milliseconds.
+    pub(crate) written_ms: Cell<u64>,
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
     /// The waiting jobs by key. A key has an entry while a task works on it.
     waiting: RefCell<HashMap<Bytes, VecDeque<Job>>>,
-}
-
-pub(crate) enum Step {
-    /// A command, with its arguments after the key.
-    Command(Handler, Vec<Bytes>),
-    Script(Call),
-    Store(Entry),
-}
-
-/// Steps that take effect together.
-pub(crate) struct Work {
-    pub(crate) steps: Vec<Step>,
-    pub(crate) guard: Guard,
-}
-
-pub(crate) enum Guard {
-    None,
-    /// Reports the key's version and entry.
-    Observe,
-    /// Runs the steps only if the key still has this version.
-    Require(Version),
-}
-
-/// Identifies a key's state, for `WATCH`. The causal context alone is not enough, because it does not change when the
-/// key expires.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Version {
-    context: Context,
-    exists: bool,
-}
-
-#[derive(Default)]
-pub(crate) struct Done {
-    /// One for each step; `None` if the guard has failed.
-    pub(crate) replies: Option<Vec<Reply>>,
-    pub(crate) has_written: bool,
-    pub(crate) observed: Option<(Version, Option<Entry>)>,
 }
 
 pub(crate) struct Failure {
@@ -92,20 +73,19 @@ pub(crate) struct Failure {
     pub(crate) maybe_applied: bool,
 }
 
-/// The time and the reply bytes that the steps of a transaction have taken.
-pub(crate) struct Budget {
-    began: Instant,
-    pub(crate) bytes: usize,
-}
-
 struct Job {
     work: Work,
-    deadline: Instant,
+    deadline: Deadline,
+    /// Whether a write with its changes is in flight.
+    is_writing: Rc<Cell<bool>>,
     /// Whether it shares no round, because one that it was in has been refused.
     is_alone: bool,
     /// The result counts as buffered until it is taken, which a connection does only as fast as its caller reads.
     sender: oneshot::Sender<Result<(Done, Share), Failure>>,
 }
+
+/// The jobs that need another round, and whether that is because of a conflict.
+type Again = (Vec<Job>, bool);
 
 impl Queues {
     pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration, metrics: Arc<Metrics>) -> Self {
@@ -117,6 +97,10 @@ impl Queues {
             clock: client.into(),
             timeout,
             metrics,
+            rounds: Semaphore::new(ROUNDS_MAX),
+            scans: Semaphore::new(SCANS_MAX),
+            flushing: Mutex::default(),
+            written_ms: Cell::new(0),
             is_rejected: Cell::new(false),
             waiting: RefCell::default(),
         }
@@ -140,127 +124,190 @@ impl Queues {
         self: &Rc<Self>,
         key: Bytes,
         work: Work,
+        deadline: Deadline,
     ) -> impl Future<Output = Result<Done, Failure>> + use<> {
-        let (sender, receiver) = oneshot::channel();
-        let job = Job { work, deadline: Instant::now() + self.timeout, is_alone: false, sender };
-        let mut waiting = self.waiting.borrow_mut();
-        let jobs = waiting.entry(key).or_insert_with_key(|key| {
-            spawn_local(Rc::clone(self).work_on(key.clone()));
-            VecDeque::new()
-        });
-        jobs.push_back(job);
-        let lost = |_| Err(Failure { reply: in_doubt("the proxy has failed"), maybe_applied: true });
-        async move { receiver.await.unwrap_or_else(lost).map(|(done, _)| done) }
+        let ((sender, mut receiver), is_writing) = (oneshot::channel(), Rc::new(Cell::new(false)));
+        let job = Job { work, deadline, is_writing: Rc::clone(&is_writing), is_alone: false, sender };
+        if deadline.is_late() {
+            job.refuse(LATE);
+        } else {
+            let mut waiting = self.waiting.borrow_mut();
+            let jobs = waiting.entry(key).or_insert_with_key(|key| {
+                spawn_local(Rc::clone(self).work_on(key.clone()));
+                VecDeque::new()
+            });
+            jobs.push_back(job);
+        }
+        async move {
+            let received = match timeout_at((deadline.end + ERROR_WAIT).into(), &mut receiver).await {
+                Ok(received) => received,
+                Err(_) if is_writing.get() => receiver.await,
+                // It waits for a round with a later deadline, and will never be written.
+                Err(_) => return Err(Failure::unchanged(timed_out())),
+            };
+            let lost = |_| Err(Failure { reply: in_doubt("the proxy has failed"), maybe_applied: true });
+            received.unwrap_or_else(lost).map(|(done, _)| done)
+        }
     }
 
     async fn work_on(self: Rc<Self>, key: Bytes) {
-        let mut conflicts = 0;
-        while let Some(jobs) = self.take_round(&key) {
-            let (again, has_conflicted) = self.round(&key, jobs).await;
+        let (mut conflicts, mut is_contended) = (0, false);
+        while self.waiting.borrow().get(&key).is_some_and(|jobs| !jobs.is_empty()) {
+            let permit = self.rounds.acquire().await;
+            let (again, has_conflicted) = self.round(&key, self.take_round(&key), is_contended).await;
+            drop(permit);
             if let Some(jobs) = self.waiting.borrow_mut().get_mut(&key) {
                 again.into_iter().rev().for_each(|job| jobs.push_front(job));
             }
             conflicts = if has_conflicted { conflicts + 1 } else { 0 };
             if has_conflicted {
+                is_contended = true;
                 let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
                 sleep((BACKOFF * (1 << DOUBLINGS_MAX.min(conflicts - 1))).mul_f64(share)).await;
             }
         }
+        self.waiting.borrow_mut().remove(&key);
     }
 
-    /// Removes the queue if it is empty.
-    fn take_round(&self, key: &Bytes) -> Option<Vec<Job>> {
-        let (mut waiting, now) = (self.waiting.borrow_mut(), Instant::now());
-        let jobs = waiting.get_mut(key)?;
-        while jobs.front().is_some_and(|job| job.deadline <= now) {
-            jobs.pop_front()?.refuse(try_again("the key was busy or unavailable for too long; nothing was changed"));
+    fn take_round(&self, key: &Bytes) -> Vec<Job> {
+        let (mut waiting, mut round) = (self.waiting.borrow_mut(), Vec::<Job>::new());
+        while round.len() < ROUND_JOBS_MAX
+            && round.first().is_none_or(|first| !first.is_alone)
+            && let Some(job) = waiting.get_mut(key).and_then(VecDeque::pop_front)
+        {
+            if job.deadline.is_late() { job.refuse(timed_out()) } else { round.push(job) }
         }
-        let Some(first) = jobs.front() else { return waiting.remove(key).and(None) };
-        let count = if first.is_alone { 1 } else { jobs.len().min(ROUND_JOBS_MAX) };
-        Some(jobs.drain(..count).collect())
+        round
     }
 
-    /// Returns the jobs for the next round, and whether that is because of a conflict.
-    async fn round(&self, key: &Bytes, jobs: Vec<Job>) -> (Vec<Job>, bool) {
-        let (mut state, version) = match self.read(key, &jobs[0].work).await {
+    async fn round(&self, key: &Bytes, jobs: Vec<Job>, is_contended: bool) -> Again {
+        let Some(last) = jobs.iter().map(|job| job.deadline).max() else { return Again::default() };
+        let (mut state, version) = match self.read(key, &jobs[0].work, last).await {
             Ok(read) => read,
             Err(reply) => {
                 jobs.into_iter().for_each(|job| job.refuse(reply.clone()));
-                return (Vec::new(), false);
+                return Again::default();
             }
         };
+        if is_contended {
+            let is_eligible = |job: &&Job| is_additive(&job.work) && self.may_share_write(&jobs[0], job);
+            let works: Vec<_> = jobs.iter().take_while(is_eligible).map(|job| &job.work).collect();
+            if let Some(addition) = Addition::of(&works, &mut state) {
+                let count = works.len();
+                return self.add(key, addition, jobs, count).await;
+            }
+        }
+        let (applied, later) = self.apply(jobs, &mut state, version.as_ref());
+        let written = self.send(&applied, |deadline| self.write(key, state, version, deadline)).await;
+        let (mut again, has_conflicted) = match written {
+            None => (applied.into_iter().map(|(job, _)| job).collect(), false),
+            Some(Err(error)) => fail(applied, &error, matches!(error, Error::Conflict(_))),
+            Some(Ok(())) => {
+                applied.into_iter().for_each(|(job, done)| self.finish(job, done));
+                Again::default()
+            }
+        };
+        again.extend(later);
+        (again, has_conflicted)
+    }
+
+    /// Returns the jobs that wait for the round's write, and those that must wait for the next round.
+    fn apply(&self, jobs: Vec<Job>, state: &mut State, version: Option<&Version>) -> (Vec<(Job, Done)>, Vec<Job>) {
         let (mut applied, mut later, mut reply_bytes, began) = (Vec::new(), Vec::new(), 0, Instant::now());
         for (at, job) in jobs.into_iter().enumerate() {
             let is_full = at > 0 && (reply_bytes > BUFFER_BYTES_MAX || began.elapsed() > TURN);
             // The job that was to overwrite the key has been refused, so the others need a read after all.
             let is_unknown = at > 0 && version.is_none() && state.changes == 0;
             // The version after this round's write is not known yet.
-            if is_full
-                || is_unknown
-                || !later.is_empty()
-                || state.changes > 0 && matches!(job.work.guard, Guard::Observe)
+            let needs_version = state.changes > 0 && matches!(job.work.guard, Guard::Observe);
+            let is_apart = applied.first().is_some_and(|(first, _)| !self.may_share_write(first, &job));
+            if is_full || is_unknown || needs_version || is_apart || !later.is_empty() || job.deadline.left().is_zero()
             {
                 later.push(job);
                 continue;
             }
-            let done = match job.work.apply(&mut state, version.as_ref()) {
-                Ok(done) => done,
-                Err(refused) => {
-                    job.refuse(refused);
-                    continue;
+            match job.work.apply(state, version) {
+                Err(refused) => job.refuse(refused),
+                Ok(done) => {
+                    reply_bytes += replies(&done).map(Reply::memory_bytes).sum::<usize>();
+                    // Until the first change, jobs depend only on the read.
+                    if state.changes == 0 { self.finish(job, done) } else { applied.push((job, done)) }
                 }
-            };
-            reply_bytes += done.reply_bytes();
-            // Until the first change, jobs depend only on the read.
-            match state.changes {
-                0 => self.finish(job, done),
-                _ => applied.push((job, done)),
             }
         }
-        let written = if applied.is_empty() { Ok(()) } else { self.write(key, &mut state, version).await };
-        let Err(error) = written else {
-            applied.into_iter().for_each(|(job, done)| self.finish(job, done));
-            return (later, false);
+        (applied, later)
+    }
+
+    /// A write ends at the earliest deadline of its jobs, which must not leave a much newer job in doubt.
+    fn may_share_write(&self, one: &Job, other: &Job) -> bool {
+        one.deadline.left().abs_diff(other.deadline.left()) < self.timeout / 2
+    }
+
+    /// Makes the write of these jobs, unless there are none or it is too late for one of them.
+    async fn send<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        jobs: &[(Job, Done)],
+        write: impl FnOnce(Deadline) -> F,
+    ) -> Option<Result<T, Error>> {
+        let deadline = jobs.iter().map(|(job, _)| job.deadline).min().filter(|first| !first.left().is_zero())?;
+        jobs.iter().for_each(|(job, _)| job.is_writing.set(true));
+        let result = write(deadline).await;
+        jobs.iter().for_each(|(job, _)| job.is_writing.set(false));
+        Some(result.inspect_err(|error| self.note(error)))
+    }
+
+    /// Lets a node apply the first `count` jobs.
+    async fn add(&self, key: &Bytes, addition: Addition, mut jobs: Vec<Job>, count: usize) -> Again {
+        let (Addition { by, sums, ttl }, later) = (addition, jobs.split_off(count));
+        let applied: Vec<_> =
+            jobs.into_iter().map(|job| (job, Done { has_written: true, ..Done::default() })).collect();
+        let increment = |deadline: Deadline| async move {
+            let bucket = ttl.into_iter().fold(self.bucket.clone().timeout(deadline.left()), Bucket::ttl);
+            bucket.increment_within(key.clone(), by, sums, None).await
         };
-        let has_conflicted = matches!(error, Error::Conflict(_)) && !error.maybe_applied();
-        // Such as a value that is too large: only the job that has caused it should fail.
-        let is_refused = !error.maybe_applied() && (!error.retryable() || error.code() == "storage_full");
-        let is_split = !has_conflicted && is_refused && applied.len() > 1;
-        let mut again = Vec::new();
-        for (job, done) in applied {
-            if has_conflicted || is_split {
-                again.push(Job { is_alone: job.is_alone || is_split, ..job });
-            } else if !done.has_written {
-                // In another round, it could see the write of a later command.
-                job.refuse(try_again(&format!("an earlier write of the key has failed: {}", error.message())));
-            } else {
-                let failure = Failure { reply: error.clone().into(), maybe_applied: error.maybe_applied() };
-                drop(job.sender.send(Err(failure)));
+        let (mut again, has_conflicted) = match self.send(&applied, increment).await {
+            None => (applied.into_iter().map(|(job, _)| job).collect(), false),
+            // If the key is no longer such a number, the next read shows that.
+            Some(Err(error)) => fail(applied, &error, matches!(error, Error::Conflict(_) | Error::InvalidRequest(_))),
+            Some(Ok(sum)) => {
+                let mut state = counter(sum - by, self.now_ms());
+                for (job, _) in applied {
+                    match job.work.apply(&mut state, None) {
+                        Ok(done) => self.finish(job, done),
+                        Err(_) => job.fail(in_doubt("its replies took too long to compute"), true),
+                    }
+                }
+                Again::default()
             }
-        }
+        };
         again.extend(later);
         (again, has_conflicted)
     }
 
-    fn finish(&self, job: Job, done: Done) {
-        const FULL: &str = "unread replies fill the proxy's memory";
-        let mut memory = Share::of(&self.metrics.buffered_bytes);
-        if memory.resize(done.reply_bytes()) {
-            return drop(job.sender.send(Ok((done, memory))));
+    fn finish(&self, job: Job, mut done: Done) {
+        if replies(&done).map(Reply::bytes).sum::<usize>() > BUFFER_BYTES_MAX {
+            let reply = if done.has_written { in_doubt(&TOO_LARGE.reason()) } else { TOO_LARGE };
+            return job.fail(reply, done.has_written);
         }
-        self.metrics.refuse(b"buffers", FULL);
-        let reply = if done.has_written { in_doubt(FULL) } else { error(format!("OOM {FULL}; nothing was changed")) };
-        drop(job.sender.send(Err(Failure { reply, maybe_applied: done.has_written })));
+        let mut memory = Share::of(&self.metrics.buffered_bytes);
+        if let Err(reply) = memory.grow(replies(&done).map(Reply::memory_bytes).sum()) {
+            self.metrics.refuse(b"buffers", FULL);
+            return job.fail(if done.has_written { in_doubt(FULL) } else { reply }, done.has_written);
+        }
+        done.replies.iter_mut().flatten().for_each(Reply::detach);
+        drop(job.sender.send(Ok((done, memory))));
     }
 
     /// Has no version if the round begins by overwriting the key, and so needs no read.
-    async fn read(&self, key: &Bytes, first: &Work) -> Result<(State, Option<Version>), Reply> {
+    async fn read(&self, key: &Bytes, first: &Work, deadline: Deadline) -> Result<(State, Option<Version>), Reply> {
         self.check_bucket()?;
         if first.overwrites(self.now_ms()) {
             return Ok((State::new(None, self.now_ms()), None));
         }
-        let lookup = self.bucket.get(key.clone()).lookup().await.inspect_err(|error| self.note(error))?;
-        let version = Version { context: lookup.context().clone(), exists: matches!(lookup, Lookup::Found(_)) };
+        let get = self.bucket.get(key.clone()).timeout(deadline.left());
+        let lookup = get.lookup().await.inspect_err(|error| self.note(error))?;
+        let written_ms = lookup.siblings().last().map(|sibling| hlc::wall_ms_of(sibling.clock));
+        let version = Version { context: lookup.context().clone(), written_ms };
         let entry = match lookup.found() {
             Some(found) => {
                 let time = found.expires_at().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
@@ -272,24 +319,37 @@ impl Queues {
         Ok((State::new(entry, self.now_ms()), Some(version)))
     }
 
-    async fn write(&self, key: &Bytes, state: &mut State, version: Option<Version>) -> Result<(), Error> {
-        let context = version.map(|version| if version.exists { version.context } else { Context::ABSENT });
-        let written = match state.entry() {
+    async fn write(
+        &self,
+        key: &Bytes,
+        mut state: State,
+        version: Option<Version>,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        let context =
+            version.map(|version| if version.written_ms.is_some() { version.context } else { Context::ABSENT });
+        let entry = state.entry().map(|entry| (entry.value.encode(), entry.expiry));
+        // A decoded hash can be many times the size of its value.
+        drop(state);
+        let bucket = self.bucket.clone().timeout(deadline.left());
+        let stored = match entry {
             // The key has come and gone. A delete can't be conditional on absence, but `WATCH` must see a new version.
             None if context == Some(Context::ABSENT) => {
-                self.bucket.put(key.clone(), "").if_absent().expires_at(UNIX_EPOCH).await
+                bucket.put(key.clone(), "").if_absent().expires_at(UNIX_EPOCH).await
             }
-            None => context.into_iter().fold(self.bucket.delete(key.clone()), quorate::Delete::context).await,
-            Some(Entry { value, expiry }) => {
-                let put = context.into_iter().fold(self.bucket.put(key.clone(), value.encode()), quorate::Put::context);
-                match *expiry {
+            None => context.into_iter().fold(bucket.delete(key.clone()), quorate::Delete::context).await,
+            Some((value, expiry)) => {
+                let put = context.into_iter().fold(bucket.put(key.clone(), value), quorate::Put::context);
+                match expiry {
                     Expiry::Never => put.await,
                     Expiry::At(time_ms) => put.expires_at(UNIX_EPOCH + Duration::from_millis(time_ms as u64)).await,
                     Expiry::After(ttl_ms) => put.ttl(Duration::from_millis(ttl_ms as u64)).await,
                 }
             }
-        };
-        written.map(drop).inspect_err(|error| self.note(error))
+        }?;
+        let ahead_max_ms = self.now_ms() as u64 + hlc::AHEAD_MS_MAX;
+        self.written_ms.update(|written_ms| written_ms.max(hlc::wall_ms_of(stored.clock).min(ahead_max_ms)));
+        Ok(())
     }
 
     fn note(&self, error: &Error) {
@@ -297,77 +357,46 @@ impl Queues {
     }
 }
 
-impl Done {
-    fn reply_bytes(&self) -> usize {
-        self.replies.iter().flatten().map(Reply::bytes).sum()
+impl Failure {
+    pub(crate) fn unchanged(reply: Reply) -> Self {
+        Self { reply, maybe_applied: false }
     }
 }
 
 impl Job {
     fn refuse(self, reply: Reply) {
-        drop(self.sender.send(Err(Failure { reply, maybe_applied: false })));
+        self.fail(reply, false);
+    }
+
+    fn fail(self, reply: Reply, maybe_applied: bool) {
+        drop(self.sender.send(Err(Failure { reply, maybe_applied })));
     }
 }
 
-impl Work {
-    /// Changes nothing if the steps together pass a limit.
-    fn apply(&self, state: &mut State, version: Option<&Version>) -> Result<Done, Reply> {
-        let changes = state.changes;
-        let observed = match &self.guard {
-            Guard::None => None,
-            Guard::Observe => version.map(|version| (version.clone(), state.entry().cloned())),
-            Guard::Require(required) if changes == 0 && version == Some(required) => None,
-            Guard::Require(_) => return Ok(Done::default()),
-        };
-        // A single step enforces its own limits.
-        let (before, mut budget, mut replies) =
-            ((self.steps.len() > 1).then(|| state.clone()), Budget::new(), Vec::new());
-        for step in &self.steps {
-            let reply = step.apply(state);
-            if let (Some(before), Err(refused)) = (&before, budget.spend(&reply)) {
-                state.clone_from(before);
-                return Err(refused);
-            }
-            replies.push(reply);
+/// Ends the jobs of a write that has failed, except for those that deserve another round.
+fn fail(applied: Vec<(Job, Done)>, error: &Error, is_conflict: bool) -> Again {
+    let has_conflicted = is_conflict && !error.maybe_applied();
+    // Such as a value that is too large: only the job that has caused it should fail.
+    let is_refused = !error.maybe_applied() && (!error.retryable() || error.code() == "storage_full");
+    let is_split = !has_conflicted && is_refused && applied.len() > 1;
+    let mut again = Vec::new();
+    for (job, done) in applied {
+        if has_conflicted || is_split {
+            again.push(Job { is_alone: job.is_alone || is_split, ..job });
+        } else if !done.has_written {
+            // In another round, it could see the write of a later command.
+            job.refuse(try_again(&format!("an earlier write of the key has failed: {}", error.message())));
+        } else {
+            job.fail(error.clone().into(), error.maybe_applied());
         }
-        Ok(Done { replies: Some(replies), has_written: state.changes > changes, observed })
     }
-
-    /// Whether it replaces the key without looking at it, as a plain `SET` does.
-    fn overwrites(&self, now_ms: i64) -> bool {
-        let (Guard::None, Some(step @ (Step::Command(..) | Step::Store(_)))) = (&self.guard, self.steps.first()) else {
-            return false;
-        };
-        let mut probe = State::new(None, now_ms);
-        step.apply(&mut probe);
-        probe.changes > 0 && !probe.is_observed
-    }
+    (again, has_conflicted)
 }
 
-impl Budget {
-    pub(crate) fn new() -> Self {
-        Self { began: Instant::now(), bytes: 0 }
-    }
-
-    pub(crate) fn spend(&mut self, reply: &Reply) -> Result<(), Reply> {
-        self.bytes += reply.bytes();
-        match self.began.elapsed() > 2 * TIME_MAX {
-            true => Err(refusal(format!("the transaction ran for more than {:?}; nothing was changed", 2 * TIME_MAX))),
-            false if self.bytes > BUFFER_BYTES_MAX => Err(TOO_LARGE),
-            false => Ok(()),
-        }
-    }
+fn replies(done: &Done) -> impl Iterator<Item = &Reply> {
+    done.replies.iter().flatten()
 }
 
-impl Step {
-    pub(crate) fn apply(&self, state: &mut State) -> Reply {
-        match self {
-            Self::Command(handler, arguments) => handler(state, arguments).unwrap_or_else(|error| error),
-            Self::Script(call) => call.run(state),
-            Self::Store(entry) => {
-                state.replace(Some(entry.clone()));
-                OK
-            }
-        }
-    }
+fn timed_out() -> Reply {
+    try_again("the key was busy or unavailable for too long; nothing was changed")
 }

@@ -32,6 +32,7 @@ pub(crate) enum Protocol {
 }
 
 pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
+pub(crate) const QUEUED: Reply = Reply::Status(Cow::Borrowed("QUEUED"));
 pub(crate) const WRONG_TYPE: Reply =
     Reply::Error(Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value"));
 pub(crate) const NOT_AN_INTEGER: Reply = Reply::Error(Cow::Borrowed("ERR value is not an integer or out of range"));
@@ -77,6 +78,33 @@ impl Reply {
             Self::Error(text) => Cow::Borrowed(text),
             Self::Refusal(reason) => format!("ERR {reason}").into(),
             _ => "".into(),
+        }
+    }
+
+    /// The cause of an error, without its code or its claim that nothing was changed, for use in another error.
+    pub(crate) fn reason(&self) -> String {
+        let message = self.message();
+        let cause = message.split_once(' ').map_or("", |(_, rest)| rest);
+        cause.split("; nothing was").next().unwrap_or(cause).to_owned()
+    }
+
+    /// Roughly the memory that it takes once it is [detached](Self::detach).
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Array(items) => items.iter().map(Self::memory_bytes).sum(),
+                Self::Map(pairs) => pairs.iter().map(|(name, value)| name.memory_bytes() + value.memory_bytes()).sum(),
+                _ => self.bytes(),
+            }
+    }
+
+    /// Copies its strings, each of which may keep a whole hash or a node's response in memory.
+    pub(crate) fn detach(&mut self) {
+        match self {
+            Self::Bulk(bytes) => *bytes = Bytes::copy_from_slice(bytes),
+            Self::Array(items) => items.iter_mut().for_each(Self::detach),
+            Self::Map(pairs) => pairs.iter_mut().flat_map(|(name, value)| [name, value]).for_each(Self::detach),
+            _ => {}
         }
     }
 

@@ -12,13 +12,13 @@ use std::{
 use futures_util::TryStreamExt;
 use quorate::Client;
 use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream},
+    net::{TcpListener, TcpSocket},
     select,
     sync::watch,
     task::{LocalSet, spawn_local},
     time::{sleep, timeout},
 };
-use wire::{Socket, Tls};
+use wire::{StallLog, Tls};
 
 use crate::{
     Config, connection,
@@ -27,8 +27,7 @@ use crate::{
     users::{CLIENT_NAME, Users},
 };
 
-/// The timeouts for a TLS handshake, and for callers to read their last replies at shutdown.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for callers to read their last replies at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause after a failure to accept, such as for lack of file descriptors.
@@ -57,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) users: Users,
     pub(crate) scripts: Option<Rc<Scripts>>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) stalls: StallLog,
     pub(crate) last_id: Cell<u64>,
     pub(crate) tls: Option<Arc<Tls>>,
 }
@@ -80,7 +80,8 @@ impl Proxy {
         let (listener, http_listener) = (listen(config.listen)?, config.http_listen.map(listen).transpose()?);
         let metrics = Arc::new(Metrics::new());
         let users = Users::new(Arc::clone(&metrics));
-        let shared = Shared { config, users, scripts, metrics, last_id: Cell::new(0), tls };
+        let shared =
+            Shared { config, users, scripts, metrics, stalls: StallLog::default(), last_id: Cell::new(0), tls };
         // If that is refused, each caller needs a token.
         drop(shared.users.log_in(&shared.config, "").await);
         Ok(Self { listener, http_listener, client, shared: Rc::new(shared) })
@@ -100,6 +101,7 @@ impl Proxy {
     pub async fn serve(self, stop: impl Future<Output = ()>) {
         let Self { listener, http_listener, client, shared } = self;
         let (tasks, (draining, _)) = (LocalSet::new(), watch::channel(false));
+        tasks.spawn_local(connection::log_stalls(shared.stalls.clone()));
         if let Some(listener) = http_listener {
             tasks.spawn_local(axum::serve(listener, shared.metrics.routes(client)).into_future());
         }
@@ -168,17 +170,8 @@ async fn accept(listener: TcpListener, shared: &Rc<Shared>, draining: &watch::Se
         let (shared, draining) = (Rc::clone(shared), draining.subscribe());
         spawn_local(async move {
             // A caller's disconnect is not worth logging.
-            drop(serve_one(stream, &shared, draining).await);
+            drop(connection::serve(stream, Rc::clone(&shared), draining).await);
             shared.metrics.connections.dec();
         });
     }
-}
-
-async fn serve_one(stream: TcpStream, shared: &Rc<Shared>, draining: watch::Receiver<bool>) -> io::Result<()> {
-    let is_trusted = shared.config.is_insecure || stream.peer_addr()?.ip().to_canonical().is_loopback();
-    let socket = match &shared.tls {
-        Some(tls) => timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(stream))).await??.0,
-        None => Socket::Plain(stream),
-    };
-    connection::serve(socket, Rc::clone(shared), is_trusted, draining).await
 }

@@ -2,16 +2,23 @@
 
 mod introspection;
 
-use std::rc::Rc;
+use std::{
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
+use tokio::task::spawn_local;
 
 use crate::{
     BUFFER_BYTES_MAX, Database,
     commands::{check_arity, integer, is},
+    deadline::{Deadline, LATE},
+    flush::flush,
     keyspace,
+    memory::{Share, work_bytes},
     queue::Queues,
-    reply::{OK, Protocol, Reply, SYNTAX, error, refusal},
+    reply::{OK, Protocol, QUEUED, Reply, SYNTAX, error, refusal, try_again},
     request::ARGUMENT_BYTES,
     script::Scripts,
     server::Shared,
@@ -21,6 +28,13 @@ use crate::{
 
 /// The request size limit before authentication, when a request needs to hold only a token.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
+
+/// How much longer than the timeout `AUTH` and `HELLO` wait: a token is refused only after every node has had that time.
+const LOGIN_EXTRA: Duration = Duration::from_millis(500);
+
+/// The commands that only change the session's state. If one failed because a login could not be confirmed, the next
+/// commands would run in the wrong database, or outside their transaction.
+const SESSION_COMMANDS: [&str; 4] = ["DISCARD", "MULTI", "SELECT", "UNWATCH"];
 
 /// The commands that the session handles itself instead of as a per-key [`Plan`], with their arities.
 const OWN_COMMANDS: [(&str, i8); 19] = [
@@ -55,8 +69,10 @@ pub(crate) struct Session {
     /// Whether the caller is served even if the cluster has no users.
     is_trusted: bool,
     database: u16,
+    /// Whether the last `SELECT` has failed. Some clients ignore that, so their commands are meant for another database.
+    has_failed_select: bool,
     watch: WatchState,
-    multi: Option<Multi>,
+    multi: Option<Transaction>,
 }
 
 #[derive(Default)]
@@ -73,12 +89,14 @@ enum WatchState {
 }
 
 /// The commands since `MULTI`.
-#[derive(Default)]
 struct Multi {
     plans: Vec<Plan>,
     bytes: usize,
-    has_failed: bool,
+    memory: Share,
 }
+
+/// A transaction, or the error that its `EXEC` will get.
+type Transaction = Result<Multi, Reply>;
 
 pub(crate) enum Action {
     /// It can be in flight together with other commands.
@@ -101,6 +119,7 @@ impl Session {
             user,
             is_trusted,
             database: 0,
+            has_failed_select: false,
             watch: WatchState::Nothing,
             multi: None,
         }
@@ -114,8 +133,8 @@ impl Session {
         if self.is_admitted() { BUFFER_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX }
     }
 
-    pub(crate) fn queued_bytes(&self) -> usize {
-        self.multi.as_ref().map_or(0, |multi| multi.bytes)
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.multi.is_some()
     }
 
     pub(crate) fn has_independent_keys(&self) -> bool {
@@ -134,20 +153,45 @@ impl Session {
         Action::Alone(request)
     }
 
-    pub(crate) async fn execute(&mut self, request: Vec<Bytes>) -> Reply {
-        let result = self.dispatch(&request).await;
-        // As in Redis, a command that can't be queued dooms its transaction.
-        if let Some(multi) = self.multi.as_mut().filter(|_| !is(&request[0], "MULTI") && !is(&request[0], "WATCH")) {
-            multi.has_failed |= result.is_err();
+    pub(crate) async fn execute(&mut self, request: Vec<Bytes>, deadline: Deadline) -> Reply {
+        let reply = self.dispatch(&request, deadline).await.inspect_err(|_| self.note_failure(&request));
+        // A transaction is late if any of its commands is, however recently its `EXEC` has arrived.
+        if matches!(self.multi, Some(Ok(_))) && deadline.is_late() {
+            self.multi = Some(Err(LATE));
         }
-        result.unwrap_or_else(|error| error)
+        reply.unwrap_or_else(|error| error)
     }
 
-    async fn dispatch(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
+    /// Records that a request in a pipeline got an error without running. The requests behind it rely on it.
+    pub(crate) fn refuse(&mut self, request: &[Bytes]) {
+        self.note_failure(request);
+        self.has_quit |= is(&request[0], "QUIT");
+        if is(&request[0], "MULTI") {
+            self.multi = Some(Err(aborted()));
+        }
+    }
+
+    fn note_failure(&mut self, request: &[Bytes]) {
+        let is_any = |names: &[&str]| names.iter().any(|name| is(&request[0], name));
+        self.has_failed_select |= is_any(&["SELECT"]);
+        match &self.multi {
+            None if is_any(&["WATCH"]) => self.watch = WatchState::Failed,
+            Some(_) if is_any(&["EXEC", "DISCARD"]) && request.len() == 1 => {
+                (self.multi, self.watch) = (None, WatchState::Nothing);
+            }
+            // As in Redis, a command that can't be queued dooms its transaction.
+            Some(Ok(_)) if !is_any(&["MULTI", "WATCH"]) => self.multi = Some(Err(aborted())),
+            Some(_) | None => {}
+        }
+    }
+
+    async fn dispatch(&mut self, request: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
         let (own, arguments) = (OWN_COMMANDS.iter().find(|(name, _)| is(&request[0], name)), &request[1..]);
         let name = own.map_or(Ok(""), |(name, arity)| check_arity(request, *arity).map(|()| *name))?;
-        if !matches!(name, "AUTH" | "HELLO" | "QUIT") {
-            self.renew_login(&request[0]).await?;
+        let is_exempt =
+            matches!(name, "AUTH" | "HELLO" | "QUIT") || self.is_admitted() && SESSION_COMMANDS.contains(&name);
+        if !is_exempt {
+            self.renew_login(&request[0], deadline).await?;
         }
         match (name, self.multi.is_some()) {
             ("QUIT", _) => {
@@ -155,7 +199,7 @@ impl Session {
                 Ok(OK)
             }
             ("", true) => self.queue(request),
-            ("EXEC", true) => self.exec().await,
+            ("EXEC", true) => self.exec(deadline).await,
             ("DISCARD", true) => {
                 (self.multi, self.watch) = (None, WatchState::Nothing);
                 Ok(OK)
@@ -164,14 +208,15 @@ impl Session {
             (_, true) => Err(refusal(format!("{name} is not supported inside MULTI"))),
             ("EXEC" | "DISCARD", false) => Err(error(format!("ERR {name} without MULTI"))),
             ("MULTI", false) => {
-                self.multi = Some(Multi::default());
+                let memory = Share::of(&self.shared.metrics.buffered_bytes);
+                self.multi = Some(Ok(Multi { plans: Vec::new(), bytes: 0, memory }));
                 Ok(OK)
             }
             ("UNWATCH", false) => {
                 self.watch = WatchState::Nothing;
                 Ok(OK)
             }
-            ("WATCH", false) => self.watch(arguments).await.inspect_err(|_| self.watch = WatchState::Failed),
+            ("WATCH", false) => self.watch(arguments, deadline).await,
             ("AUTH", false) if arguments.len() > 2 => Err(SYNTAX),
             // The token names its user.
             ("AUTH", false) => self.log_in(&arguments[arguments.len() - 1]).await.map(|()| OK),
@@ -182,17 +227,23 @@ impl Session {
             ("CONFIG", false) => self.config(arguments),
             ("INFO", false) => Ok(self.info(arguments)),
             ("SCRIPT", false) => self.script(arguments),
-            ("SCAN", false) => keyspace::scan(&*self.queues()?, arguments).await,
-            ("KEYS", false) => keyspace::keys(&*self.queues()?, &arguments[0]).await,
-            ("DBSIZE", false) => keyspace::size(&*self.queues()?).await,
-            ("FLUSHDB", false) => keyspace::flush(&self.queues()?, arguments).await,
+            ("SCAN", false) => keyspace::scan(&*self.queues()?, arguments, deadline).await,
+            ("KEYS", false) => keyspace::keys(&*self.queues()?, &arguments[0], deadline).await,
+            ("DBSIZE", false) => keyspace::size(&*self.queues()?, deadline).await,
+            ("FLUSHDB", false) => flush(&self.queues()?, arguments, deadline).await,
             ("RENAME", false) if !self.has_independent_keys() => Err(not_atomic("RENAME")),
-            ("RENAME", false) => transaction::rename(&self.queues()?, &arguments[0], &arguments[1]).await,
-            (_, false) => self.run(request).await,
+            ("RENAME", false) => transaction::rename(&self.queues()?, &arguments[0], &arguments[1], deadline).await,
+            (_, false) => self.run(request, deadline).await,
         }
     }
 
     fn queues(&self) -> Result<Rc<Queues>, Reply> {
+        if self.has_failed_select {
+            return Err(refusal(
+                "this connection has no database, because its last SELECT failed; nothing was changed. Select a database \
+                 that the proxy serves, or add one with --database",
+            ));
+        }
         let found = self.user.as_ref().and_then(|user| user.databases.get(&self.database));
         found.cloned().ok_or_else(|| no_database(self.database.into()))
     }
@@ -208,17 +259,17 @@ impl Session {
         check_arity(request, -3)?;
         let scripts = self.scripts()?;
         let digest = if is(&request[0], "EVAL") { scripts.load(&request[1])?.into() } else { request[1].clone() };
-        scripts.call(&digest, &request[2..]).map(Plan::of_script)
+        scripts.call(&digest, &request[2..]).map(|call| Plan::Script(Rc::new(call)))
     }
 
-    async fn run(&self, request: &[Bytes]) -> Result<Reply, Reply> {
+    async fn run(&self, request: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
         let plan = self.plan(request)?;
         if plan.needs_atomicity() && !self.has_independent_keys() {
             return Err(not_atomic("MSET"));
         }
         // Without a key, it needs no database.
         let queues = self.queues().or_else(|error| self.any_queues().filter(|_| !plan.has_keys()).ok_or(error))?;
-        Ok(transaction::run(&queues, vec![plan], None).await?.and_then(|mut it| it.pop()).unwrap_or(Reply::Null))
+        Ok(transaction::run(&queues, &[plan], None, deadline).await?.and_then(|mut it| it.pop()).unwrap_or(Reply::Null))
     }
 
     fn any_queues(&self) -> Option<Rc<Queues>> {
@@ -227,36 +278,39 @@ impl Session {
 
     fn queue(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
         let plan = self.plan(request)?;
-        let multi = self.multi.get_or_insert_default();
+        let Some(Ok(multi)) = &mut self.multi else { return Ok(QUEUED) };
         let bytes = multi.bytes + request.iter().map(|argument| argument.len() + 4 * ARGUMENT_BYTES).sum::<usize>();
         if bytes > BUFFER_BYTES_MAX {
             return Err(refusal("a transaction has at most 32 MiB"));
         }
+        multi.memory.grow(work_bytes(request))?;
         multi.bytes = bytes;
         multi.plans.push(plan);
-        Ok(Reply::Status("QUEUED".into()))
+        Ok(QUEUED)
     }
 
-    async fn exec(&mut self) -> Result<Reply, Reply> {
-        let Multi { plans, has_failed, .. } = self.multi.take().unwrap_or_default();
-        let watch = match (std::mem::take(&mut self.watch), has_failed) {
-            (WatchState::Failed, _) | (_, true) => {
-                return Err(error("EXECABORT Transaction discarded because of previous errors."));
-            }
-            (WatchState::Incomplete, _) => return Ok(Reply::NullArray),
-            (WatchState::Key(database, _), _) if database != self.database => {
+    async fn exec(&mut self, deadline: Deadline) -> Result<Reply, Reply> {
+        let watch = std::mem::take(&mut self.watch);
+        let multi = self.multi.take().ok_or_else(aborted)??;
+        let watch = match watch {
+            WatchState::Failed => return Err(aborted()),
+            WatchState::Incomplete => return Ok(Reply::NullArray),
+            WatchState::Key(database, _) if database != self.database => {
                 return Err(refusal("the watched key is in another database; nothing was changed"));
             }
-            (WatchState::Key(_, watch), _) => Some(watch),
-            (WatchState::Nothing, _) => None,
+            WatchState::Key(_, watch) => Some(watch),
+            WatchState::Nothing => None,
         };
-        if has_several_keys(&plans) && !self.has_independent_keys() {
+        if has_several_keys(&multi.plans) && !self.has_independent_keys() {
             return Err(not_atomic("MULTI"));
         }
-        Ok(transaction::run(&self.queues()?, plans, watch).await?.map_or(Reply::NullArray, Reply::Array))
+        Ok(transaction::run(&self.queues()?, &multi.plans, watch, deadline)
+            .await?
+            .map_or(Reply::NullArray, Reply::Array))
     }
 
-    async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
+    async fn watch(&mut self, keys: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
+        let queues = self.queues()?;
         let first = match &self.watch {
             WatchState::Key(database, watch) => (*database, &watch.key),
             WatchState::Nothing | WatchState::Failed | WatchState::Incomplete => (self.database, &keys[0]),
@@ -266,7 +320,7 @@ impl Session {
         }
         match self.watch {
             WatchState::Nothing => {
-                let (version, _) = transaction::observe(&self.queues()?, &keys[0]).await?;
+                let (version, _) = transaction::observe(&queues, &keys[0], deadline).await?;
                 self.watch = WatchState::Key(self.database, Watch { key: keys[0].clone(), version });
             }
             WatchState::Failed => self.watch = WatchState::Incomplete,
@@ -285,16 +339,31 @@ impl Session {
         }
     }
 
-    async fn renew_login(&mut self, command: &[u8]) -> Result<(), Reply> {
+    async fn renew_login(&mut self, command: &[u8], deadline: Deadline) -> Result<(), Reply> {
         if self.needs_login(command) {
             let token = self.user.as_ref().map(|user| user.token.clone()).unwrap_or_default();
-            self.log_in(token.as_bytes()).await?;
+            self.log_in_by(token, deadline).await?;
         }
         Ok(())
     }
 
     async fn log_in(&mut self, token: &[u8]) -> Result<(), Reply> {
-        let user = self.shared.users.log_in(&self.shared.config, String::from_utf8_lossy(token).trim()).await?;
+        let deadline = Deadline::after(Instant::now(), self.shared.config.timeout + LOGIN_EXTRA);
+        self.log_in_by(String::from_utf8_lossy(token).trim().to_owned(), deadline).await
+    }
+
+    async fn log_in_by(&mut self, token: String, deadline: Deadline) -> Result<(), Reply> {
+        let user = match self.shared.users.recall(&token) {
+            Some(result) => result?,
+            None => {
+                deadline.check()?;
+                // A login that outlasts its request still serves the next one.
+                let shared = Rc::clone(&self.shared);
+                let login = spawn_local(async move { shared.users.log_in(&shared.config, &token).await });
+                let result = deadline.limit(login).await.and_then(Result::ok);
+                result.ok_or_else(|| try_again("no node has confirmed the login; nothing was done"))??
+            }
+        };
         if user.is_cluster_open() && !self.is_trusted {
             return Err(error(
                 "NOAUTH the cluster has no users, so this proxy serves only loopback callers; add users (quorate auth \
@@ -309,6 +378,7 @@ impl Session {
         let number = integer(number)?;
         let known = u16::try_from(number).ok().filter(|number| self.shared.config.databases.contains_key(number));
         self.database = known.ok_or_else(|| no_database(number))?;
+        self.has_failed_select = false;
         Ok(OK)
     }
 
@@ -326,6 +396,10 @@ impl Session {
             _ => Err(introspection::unsupported("SCRIPT", arguments, "LOAD, EXISTS and FLUSH")),
         }
     }
+}
+
+fn aborted() -> Reply {
+    error("EXECABORT Transaction discarded because of previous errors.")
 }
 
 fn no_database(number: i64) -> Reply {

@@ -119,6 +119,16 @@ impl Value {
         }
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        match self {
+            Self::String(bytes) => bytes.len(),
+            // The nodes of a B-tree may be half empty.
+            Self::Hash(hash) => {
+                hash.iter().map(|(field, value)| field.len() + value.len() + 4 * size_of::<Bytes>()).sum()
+            }
+        }
+    }
+
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::String(_) => "string",

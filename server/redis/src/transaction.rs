@@ -1,31 +1,40 @@
 //! Runs commands and transactions on the queues of their keys. Each key's part is atomic, but several keys together are not.
 
-use std::{
-    collections::BTreeMap,
-    rc::Rc,
-    time::{Duration, Instant},
-};
+use std::{rc::Rc, slice};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use tokio::time::sleep;
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 
 use crate::{
     BUFFER_BYTES_MAX, KEY_BYTES_MAX,
-    commands::{Command, Keys, delete},
-    queue::{Budget, Done, Failure, Guard, Queues, Step, TURN, Version, Work},
+    commands::{Command, Keys},
+    deadline::Deadline,
+    memory::Share,
+    queue::{Failure, Queues},
     reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
     script::Call,
     state::{Entry, State},
+    work::{Budget, Done, Guard, Step, Version, Work},
 };
 
-/// How many keys of one command are in flight. It bounds the memory of a reply that turns out to be too large.
-pub(crate) const KEYS_IN_FLIGHT: usize = 64;
+/// How many keys of one command are in flight. The work for the others does not exist yet, and is never begun after a
+/// failure.
+pub(crate) const KEYS_IN_FLIGHT: usize = 128;
 
-/// A command split into one step per key, with the rule that combines the steps' replies.
-pub(crate) struct Plan {
-    steps: Vec<(Option<Bytes>, Step)>,
-    keys: Keys,
+/// A request that is valid as far as can be told without its keys.
+pub(crate) enum Plan {
+    /// A command, with its arguments after the name.
+    Command(&'static Command, Vec<Bytes>),
+    Script(Rc<Call>),
+}
+
+/// What a plan does to one of its keys.
+struct Part<'a> {
+    plan: &'a Plan,
+    /// They begin with the key.
+    arguments: &'a [Bytes],
+    /// The index of its reply.
+    place: usize,
 }
 
 /// A key that must not change until `EXEC`.
@@ -37,42 +46,71 @@ pub(crate) struct Watch {
 impl Plan {
     pub(crate) fn of_command(request: &[Bytes]) -> Result<Self, Reply> {
         let (command, arguments) = (Command::of(request)?, &request[1..]);
-        let step = |arguments: &[Bytes]| Step::Command(command.handler, arguments.to_vec());
         // Otherwise the command would fail only after its other keys have changed.
         if let Some(part) = command.parts(arguments).find(|part| !(1..=KEY_BYTES_MAX).contains(&part[0].len())) {
             let bytes = part[0].len();
             return Err(refusal(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}; nothing was changed")));
         }
-        let steps = match command.keys {
-            Keys::None => vec![(None, step(arguments))],
-            _ => command.parts(arguments).map(|part| (Some(part[0].clone()), step(&part[1..]))).collect(),
-        };
-        Ok(Self { steps, keys: command.keys })
+        Ok(Self::Command(command, arguments.to_vec()))
     }
 
-    pub(crate) fn of_script(call: Call) -> Self {
-        Self { steps: vec![(call.key().cloned(), Step::Script(call))], keys: Keys::First }
-    }
-
-    /// Returns the plan's key, if it has exactly one step.
+    /// Returns the plan's key, if it has exactly one part.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
-        if let [(key, _)] = &self.steps[..] { key.as_ref() } else { None }
+        let mut parts = self.parts();
+        parts.next().filter(|_| parts.next().is_none()).map(|part| &part[0])
     }
 
     pub(crate) fn has_keys(&self) -> bool {
-        self.steps.iter().any(|(key, _)| key.is_some())
+        self.parts().next().is_some()
     }
 
     /// Whether Redis users rely on this command being atomic across keys.
     pub(crate) fn needs_atomicity(&self) -> bool {
-        self.keys == Keys::Pairs && has_several_keys(std::slice::from_ref(self))
+        self.keys() == Keys::Pairs && has_several_keys(slice::from_ref(self))
     }
 
     /// Submits a plan with [one key](Self::only_key) at once.
-    pub(crate) fn start(self, queues: &Rc<Queues>, key: Bytes) -> impl Future<Output = Reply> + use<> {
-        let (steps, keys) = (self.steps.into_iter().map(|(_, step)| step).collect(), self.keys);
-        let done = queues.submit(key, Work { steps, guard: Guard::None });
+    pub(crate) fn start(
+        self,
+        queues: &Rc<Queues>,
+        key: Bytes,
+        deadline: Deadline,
+    ) -> impl Future<Output = Reply> + use<> {
+        let (steps, keys) = (self.parts().map(|part| self.step(&part[1..])).collect(), self.keys());
+        let done = queues.submit(key, Work { steps, guard: Guard::None }, deadline);
         async move { done.await.map_or_else(|it| it.reply, |done| keys.combine(done.replies.unwrap_or_default())) }
+    }
+
+    fn keys(&self) -> Keys {
+        match self {
+            Self::Command(command, _) => command.keys,
+            Self::Script(_) => Keys::First,
+        }
+    }
+
+    /// The arguments for each key, beginning with that key.
+    fn parts(&self) -> impl Iterator<Item = &[Bytes]> {
+        let (of_command, of_script) = match self {
+            Self::Command(command, arguments) => (Some(command.parts(arguments)), None),
+            Self::Script(call) => (None, call.key().map(slice::from_ref)),
+        };
+        of_command.into_iter().flatten().chain(of_script)
+    }
+
+    fn step(&self, arguments: &[Bytes]) -> Step {
+        match self {
+            Self::Command(command, _) => Step::Command(command, arguments.to_vec()),
+            Self::Script(call) => Step::Script(Rc::clone(call)),
+        }
+    }
+
+    /// Commands such as `PING` are answered however late they are, but a script would delay other callers.
+    fn run_without_key(&self, now_ms: i64, deadline: Deadline) -> Result<Reply, Reply> {
+        let step = match self {
+            Self::Command(_, arguments) => self.step(arguments),
+            Self::Script(_) => deadline.check().map(|()| self.step(&[]))?,
+        };
+        Ok(step.apply(&mut State::new(None, now_ms)))
     }
 }
 
@@ -91,73 +129,86 @@ pub(crate) fn not_atomic(what: &str) -> Reply {
 /// Returns the reply of each plan, or `None` if the watched key has changed.
 pub(crate) async fn run(
     queues: &Rc<Queues>,
-    plans: Vec<Plan>,
+    plans: &[Plan],
     watch: Option<Watch>,
+    deadline: Deadline,
 ) -> Result<Option<Vec<Reply>>, Reply> {
-    if watch.as_ref().is_some_and(|watch| keys_of(&plans).any(|key| *key != watch.key)) {
+    if watch.as_ref().is_some_and(|watch| keys_of(plans).any(|key| *key != watch.key)) {
         return Err(refusal("after WATCH, a transaction may use only the watched key; nothing was changed"));
     }
-    let mut parts: BTreeMap<Bytes, (Work, Vec<usize>)> = BTreeMap::new();
-    let part = |guard| (Work { steps: Vec::new(), guard }, Vec::new());
-    parts.extend(watch.map(|Watch { key, version }| (key, part(Guard::Require(version)))));
-    let (mut replies, mut shapes, mut budget, began) = (Vec::new(), Vec::new(), Budget::new(), Instant::now());
-    for Plan { steps, keys } in plans {
-        shapes.push((steps.len(), keys));
-        for (key, step) in steps {
-            let Some(key) = key else {
-                let reply = step.apply(&mut State::new(None, queues.now_ms()));
-                budget.spend(&reply)?;
-                replies.push(reply);
-                continue;
-            };
-            let (work, places) = parts.entry(key).or_insert_with(|| part(Guard::None));
-            work.steps.push(step);
-            places.push(replies.len());
+    let (mut parts, mut replies, mut budget) = (Vec::new(), Vec::new(), Budget::new());
+    for plan in plans {
+        if !plan.has_keys() {
+            replies.push(plan.run_without_key(queues.now_ms(), deadline)?);
+            budget.spend(&replies[replies.len() - 1])?;
+            continue;
+        }
+        deadline.check()?;
+        for arguments in plan.parts() {
+            parts.push(Part { plan, arguments, place: replies.len() });
             replies.push(Reply::Null);
         }
     }
-    if began.elapsed() > TURN {
-        // Unlike a yield, this lets the runtime poll the sockets of other callers.
-        sleep(Duration::from_millis(1)).await;
-    }
-    let runs = stream::iter(parts).map(async |(key, (work, places))| (queues.submit(key, work).await, places));
-    let (mut runs, mut outcome) = (std::pin::pin!(runs.buffer_unordered(KEYS_IN_FLIGHT)), Outcome::default());
+    parts.sort_unstable_by_key(|part| (&part.arguments[0], part.place));
+    let only_watched = watch.iter().filter(|_| parts.is_empty()).map(|watch| (&watch.key, &parts[..]));
+    let by_key = parts.chunk_by(|one, other| one.arguments[0] == other.arguments[0]);
+    let mut by_key = by_key.map(|parts| (&parts[0].arguments[0], parts)).chain(only_watched);
+    let (mut running, mut outcome) = (FuturesUnordered::new(), Outcome::default());
+    let mut memory = Share::of(&queues.metrics.buffered_bytes);
+    memory.grow(budget.bytes)?;
     // With the heads of the lists.
-    let mut bytes = budget.bytes + (shapes.len() + 1) * Reply::Null.bytes();
-    while let Some((result, places)) = runs.next().await {
-        let Some(done) = outcome.add(result) else { continue };
+    let mut bytes = budget.bytes + (plans.len() + 1) * Reply::Null.bytes();
+    loop {
+        while outcome.failure.is_none()
+            && running.len() < KEYS_IN_FLIGHT
+            && let Some((key, parts)) = by_key.next()
+        {
+            let steps = parts.iter().map(|part| part.plan.step(&part.arguments[1..])).collect();
+            let guard = watch.as_ref().map_or(Guard::None, |watch| Guard::Require(watch.version.clone()));
+            running
+                .push(queues.submit(key.clone(), Work { steps, guard }, deadline).map(move |result| (result, parts)));
+        }
+        // After a failure, the keys in flight still decide whether anything was written.
+        let Some((result, parts)) = running.next().await else { break };
+        let Some(done) = outcome.add(result).filter(|_| outcome.failure.is_none()) else { continue };
         let Some(its_replies) = done.replies else { return Ok(None) };
         bytes += its_replies.iter().map(Reply::bytes).sum::<usize>();
-        if bytes > BUFFER_BYTES_MAX {
-            outcome.failure.get_or_insert(TOO_LARGE);
-        } else {
-            places.into_iter().zip(its_replies).for_each(|(place, reply)| replies[place] = reply);
-        }
+        let counted = memory.grow(its_replies.iter().map(Reply::memory_bytes).sum());
+        outcome.failure = if bytes > BUFFER_BYTES_MAX { Some(TOO_LARGE) } else { counted.err() };
+        parts.iter().zip(its_replies).for_each(|(part, reply)| replies[part.place] = reply);
     }
     outcome.check()?;
     let mut replies = replies.into_iter();
-    Ok(Some(shapes.into_iter().map(|(count, keys)| keys.combine(replies.by_ref().take(count).collect())).collect()))
+    let combine = |plan: &Plan| plan.keys().combine(replies.by_ref().take(plan.parts().count().max(1)).collect());
+    Ok(Some(plans.iter().map(combine).collect()))
 }
 
-pub(crate) async fn observe(queues: &Rc<Queues>, key: &Bytes) -> Result<(Version, Option<Entry>), Reply> {
-    let done = queues.submit(key.clone(), Work { steps: Vec::new(), guard: Guard::Observe }).await;
+pub(crate) async fn observe(
+    queues: &Rc<Queues>,
+    key: &Bytes,
+    deadline: Deadline,
+) -> Result<(Version, Option<Entry>), Reply> {
+    let done = queues.submit(key.clone(), Work { steps: Vec::new(), guard: Guard::Observe }, deadline).await;
     done.map_err(|failure| failure.reply)?.observed.ok_or_else(|| try_again("the key was not read"))
 }
 
 /// Copies the key, and then deletes it unless it has changed.
-pub(crate) async fn rename(queues: &Rc<Queues>, from: &Bytes, to: &Bytes) -> Result<Reply, Reply> {
-    let (version, entry) = observe(queues, from).await?;
+pub(crate) async fn rename(queues: &Rc<Queues>, from: &Bytes, to: &Bytes, deadline: Deadline) -> Result<Reply, Reply> {
+    let (version, entry) = observe(queues, from, deadline).await?;
     let entry = entry.ok_or_else(|| error("ERR no such key"))?;
     if from == to {
         return Ok(OK);
     }
+    let mut memory = Share::of(&queues.metrics.buffered_bytes);
+    memory.grow(entry.value.memory_bytes())?;
     let copy = Work { steps: vec![Step::Store(entry)], guard: Guard::None };
-    queues.submit(to.clone(), copy).await.map_err(|failure| failure.reply)?;
-    let removal = Work { steps: vec![Step::Command(delete, Vec::new())], guard: Guard::Require(version) };
-    match queues.submit(from.clone(), removal).await {
+    queues.submit(to.clone(), copy, deadline).await.map_err(|failure| failure.reply)?;
+    let removal = Work { steps: vec![Step::Delete], guard: Guard::Require(version) };
+    match queues.submit(from.clone(), removal, deadline).await {
         Ok(Done { replies: Some(_), .. }) => Ok(OK),
         Ok(_) => Err(in_doubt("the key was copied, but has changed meanwhile, so it was not deleted")),
-        Err(failure) => Err(in_doubt(&failure.reply.message())),
+        Err(failure) if failure.maybe_applied => Err(failure.reply),
+        Err(failure) => Err(in_doubt(&format!("the key was copied, but not deleted: {}", failure.reply.reason()))),
     }
 }
 
@@ -179,11 +230,11 @@ impl Outcome {
         match self.failure {
             None => Ok(()),
             Some(reply) if !self.may_have_written || reply.message().starts_with("INDOUBT") => Err(reply),
-            Some(reply) => Err(in_doubt(&format!("for one of its keys, {}", reply.message()))),
+            Some(reply) => Err(in_doubt(&format!("for one of its keys, {}", reply.reason()))),
         }
     }
 }
 
 fn keys_of(plans: &[Plan]) -> impl Iterator<Item = &Bytes> {
-    plans.iter().flat_map(|plan| &plan.steps).filter_map(|(key, _)| key.as_ref())
+    plans.iter().flat_map(Plan::parts).map(|part| &part[0])
 }

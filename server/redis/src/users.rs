@@ -105,7 +105,7 @@ impl Users {
     }
 
     /// The result of an earlier login, if it still holds.
-    fn recall(&self, token: &str) -> Option<Result<Rc<User>, Reply>> {
+    pub(crate) fn recall(&self, token: &str) -> Option<Result<Rc<User>, Reply>> {
         match &*self.last_anonymous_failure.borrow() {
             Some((failed_at, reply)) if token.is_empty() && failed_at.elapsed() < LOGIN_KEPT => {
                 Some(Err(reply.clone()))

@@ -67,6 +67,7 @@ def test_what_is_not_atomic_is_refused_counted_and_logged(proxy, call):
         ["SELECT", 2],
     ):
         assert call(*command).code == "ERR", command
+    call("SELECT", 1)
     assert call.pipeline([["MULTI"], ["SET", "a", 1], ["EXEC"]])[-1].code == "EXECABORT", "its WATCH was refused"
     again = [["WATCH", "a"], ["WATCH", "b"], ["WATCH", "a"], ["MULTI"], ["SET", "a", 1], ["EXEC"]]
     assert call.pipeline(again)[-1] == Null("*"), "a change before the last WATCH would go unnoticed"
@@ -198,7 +199,7 @@ def test_requests_replies_and_connections_are_bounded(cluster, proxy, call):
 
 
 def test_a_write_in_doubt_gets_an_error_and_sigterm_waits_for_replies(cluster):
-    with Proxy(cluster.endpoints, *DATABASES, "--shutdown-delay=0s", timeout="3s") as proxy, proxy.connect() as call:
+    with Proxy(cluster.endpoints, *DATABASES, "--shutdown-delay=1ms", timeout="3s") as proxy, proxy.connect() as call:
         assert proxy.fetch("/health/ready") == "ready\n"
         wait_until(lambda: call("SET", "k", 1) == "OK")
         with cluster.nodes[0].frozen():

@@ -1,0 +1,86 @@
+//! `FLUSHDB`, which deletes the keys one by one. It spares those that were written after it began, by the clocks of
+//! their versions, so it does no harm however long it takes.
+
+use std::{
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream::FuturesUnordered};
+use quorate::{buckets::list_options, hlc};
+use tokio::{sync::oneshot, task::spawn_local, time::sleep};
+
+use crate::{
+    commands::is,
+    deadline::{Deadline, LATE},
+    queue::{Failure, Queues},
+    reply::{OK, Reply, SYNTAX, in_doubt, refusal},
+    transaction::{KEYS_IN_FLIGHT, Outcome},
+    work::{Guard, Step, Work},
+};
+
+/// The allowance for the difference between the clocks of synchronized nodes.
+const SKEW_MS: u64 = 10;
+
+/// `OK` always means that the keys are gone. At its deadline, a plain `FLUSHDB` replies that it is still at work, but
+/// `FLUSHDB ASYNC` has no time limit once it has begun.
+pub(crate) async fn flush(queues: &Rc<Queues>, options: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
+    let is_async = match options {
+        [] => false,
+        [option] if is(option, "SYNC") || is(option, "ASYNC") => is(option, "ASYNC"),
+        _ => return Err(SYNTAX),
+    };
+    // A write that this proxy has completed is covered even if a clock is ahead.
+    let now_ms = queues.now_ms() as u64;
+    let began_ms = queues.written_ms.get().clamp(now_ms + SKEW_MS, now_ms + hlc::AHEAD_MS_MAX);
+    deadline.check()?;
+    queues.check_bucket()?;
+    let (name, buckets) =
+        (queues.bucket.name(), deadline.limit(list_options(&queues.client, false)).await.ok_or(LATE)??);
+    if buckets.get(name).is_some_and(|options| options.deletion_protection) {
+        return Err(refusal(format!("bucket {name} has deletion protection; nothing was changed")));
+    }
+    let ((sender, receiver), queues) = (oneshot::channel(), Rc::clone(queues));
+    spawn_local(async move {
+        // Whoever sees a key vanish and then writes must get a later clock.
+        sleep(Duration::from_millis((began_ms + SKEW_MS).saturating_sub(queues.now_ms() as u64))).await;
+        match sender.send(delete_all(&queues, began_ms).await) {
+            Ok(()) => {}
+            Err(Ok(())) => tracing::info!(bucket = queues.bucket.name(), "FLUSHDB has finished"),
+            Err(Err(reply)) => {
+                tracing::warn!(bucket = queues.bucket.name(), error = %reply.message(), "FLUSHDB has failed; repeat it");
+            }
+        }
+    });
+    let result = if is_async { Some(receiver.await) } else { deadline.limit(receiver).await };
+    let unfinished = || {
+        in_doubt(
+            "FLUSHDB is still deleting the keys that were written before it; FLUSHDB ASYNC waits until all are gone",
+        )
+    };
+    result.and_then(Result::ok).ok_or_else(unfinished)?.map(|()| OK)
+}
+
+async fn delete_all(queues: &Rc<Queues>, began_ms: u64) -> Result<(), Reply> {
+    let _turn = queues.flushing.lock().await;
+    let (mut scan, mut deletes, mut outcome) = (queues.bucket.scan(), FuturesUnordered::new(), Outcome::default());
+    while outcome.failure.is_none() {
+        if deletes.len() >= KEYS_IN_FLIGHT {
+            deletes.next().await.map(|result| outcome.add(result));
+            continue;
+        }
+        match scan.try_next().await {
+            Ok(Some(scanned)) => {
+                let work = Work { steps: vec![Step::Delete], guard: Guard::UnchangedSince(began_ms) };
+                deletes.push(queues.submit(scanned.key, work, Deadline::after(Instant::now(), queues.timeout)));
+            }
+            Ok(None) => break,
+            Err(error) => drop(outcome.add(Err(Failure::unchanged(error.into())))),
+        }
+    }
+    while let Some(result) = deletes.next().await {
+        outcome.add(result);
+    }
+    outcome.check()
+}

@@ -1,0 +1,84 @@
+"""Commands reach only the data that they are meant for, whatever has failed before and whatever the proxy's clock says."""
+
+import sys
+import time
+from collections.abc import Iterator
+
+import pytest
+from cluster import Cluster, FakeClock
+from redis_proxy import Connection, Error, Proxy, create_buckets, encode
+from redis_server import wait_until
+
+DATABASE = "--database=0=data,independent-keys"
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1) as cluster:
+        create_buckets(cluster, "data")
+        yield cluster
+
+
+@pytest.fixture
+def call(cluster: Cluster) -> Iterator[Connection]:
+    with Proxy(cluster.endpoints, DATABASE) as proxy, proxy.connect() as call:
+        assert call("FLUSHDB", "ASYNC") == "OK"
+        yield call
+
+
+def fill(call: Connection, keys: list[str]) -> None:
+    assert call("MSET", *(part for key in keys for part in (key, "old"))) == "OK"
+
+
+@pytest.mark.parametrize(
+    "failure", [[["SELECT", 1]], [["SELECT", "one"]], [["SELECT"]], [["MULTI"], ["SELECT", 1], ["EXEC"]]]
+)
+def test_after_a_failed_select_no_command_reaches_a_database(call: Connection, failure: list[list[object]]) -> None:
+    call("SET", "k", 1)
+    assert isinstance(call.pipeline(failure)[-1], Error)
+    for line in ("GET k", "SET k 2", "DEL k j", "FLUSHDB", "SCAN 0", "KEYS *", "DBSIZE", "RENAME k j", "WATCH k"):
+        assert "SELECT failed" in call(*line.split()).text, line
+    assert "SELECT failed" in call("EVAL", "return redis.call('DEL', KEYS[1])", 1, "k").text
+    assert "SELECT failed" in call.pipeline([["UNWATCH"], ["MULTI"], ["DEL", "k"], ["EXEC"]])[-1].text
+    assert call.pipeline([["PING"], ["SELECT", 0], ["GET", "k"]]) == ["PONG", "OK", b"1"]
+
+
+@pytest.mark.parametrize("options", [[], ["ASYNC"]])
+def test_flushdb_spares_later_writes_even_after_its_deadline(
+    cluster: Cluster, call: Connection, options: list[str]
+) -> None:
+    old = [f"old:{number}" for number in range(3_000)]
+    later = [*old[:50], *(f"new:{number}" for number in range(50))]
+    fill(call, old)
+    with Proxy(cluster.endpoints, DATABASE, timeout="2s") as proxy, proxy.connect() as flusher:
+        flusher.socket.sendall(encode(["FLUSHDB", *options]))
+        wait_until(lambda: call("EXISTS", *old[::30]) < 100)
+        assert call("MSET", *(part for key in later for part in (key, "new"))) == "OK"
+        reply = flusher.reply()
+        if reply != "OK":
+            assert (options, reply.code) == ([], "INDOUBT")
+            wait_until(lambda: "FLUSHDB has finished" in proxy.log())
+    assert (call("MGET", *later), call("DBSIZE")) == ([b"new"] * len(later), len(later))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="preloads a library")
+@pytest.mark.parametrize("offset", [3600, 0.4, -3600])
+@pytest.mark.parametrize("is_step", [False, True])
+def test_the_clock_of_the_proxy_is_irrelevant(cluster: Cluster, call: Connection, offset: float, is_step: bool) -> None:
+    clock, proxy = FakeClock(cluster.folder), Proxy(cluster.endpoints, DATABASE)
+    proxy.command = ["env", f"LD_PRELOAD={clock.library}", *proxy.command]
+    clock.offset = 0 if is_step else offset
+    with proxy, proxy.connect() as skewed:
+        clock.offset = offset
+        for now in (skewed("TIME"), skewed("EVAL", "return redis.call('TIME')", 0)):
+            assert int(now[0]) == pytest.approx(time.time(), abs=60)
+        soon, past = int(time.time()) + 1800, int(time.time()) - 1800
+        fill(skewed, ["renewed", "ended"])
+        commands: list[list[object]] = [["EXPIREAT", "renewed", soon], ["EXPIREAT", "ended", past]]
+        commands += [["SET", "at", 1, "EXAT", soon], ["SET", "after", 1, "EX", 1800], ["EXPIRE", "at", 900, "GT"]]
+        assert skewed.pipeline(commands) == [1, 1, "OK", "OK", 0]
+        for reader in (skewed, call):
+            ttls = [reader("TTL", key) for key in ("renewed", "at", "after", "ended")]
+            assert ttls == pytest.approx([1800, 1800, 1800, -2], abs=60)
+        for writer, flusher in ((skewed, call), (call, skewed), (skewed, skewed)):
+            assert (writer("SET", "k", 1), flusher("FLUSHDB"), call("DBSIZE")) == ("OK", "OK", 0)
