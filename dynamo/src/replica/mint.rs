@@ -150,6 +150,7 @@ fn mint_plain(
     } else if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
         condition::apply(&object, &mut write, limits.memory)?;
+        let spared = spared_by_delete(&object, &write, now);
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {
             // This may be below the write fence, but every duplicate that gave way to the replaced versions gives way
@@ -174,6 +175,10 @@ fn mint_plain(
         minter.actors.detect_lost_state(partition, &object.context, &seen.context);
         let (size, states) = (Size::of(&object), ReplacedStates::take(&mut object, &seen.context, &write.content));
         object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
+        if let Some(winner) = object.versions.iter().find(|version| Some(version.dot) == spared) {
+            // This may be below the write fence, but the winner hides whatever the tombstone would have hidden.
+            clock = clock.min(winner.clock.saturating_sub(1));
+        }
         if !restored.is_empty() {
             object.versions.append(&mut restored);
             object.versions.sort_by_key(|version| version.dot);
@@ -206,6 +211,17 @@ fn mint_plain(
         true => MintOutcome::Ended(ReplicaReply::Minted(minted)),
         false => MintOutcome::New { object, minted },
     })
+}
+
+/// The value of an `lww` key that stays visible if a delete's context does not cover it. The tombstone must then rank
+/// below it. A delete without a context, which has just read the key, spares nothing.
+fn spared_by_delete(object: &Object, write: &Write, now: u64) -> Option<Dot> {
+    let has_context = matches!(write.basis, MintBasis::Context(_)) && write.fencing.read.is_none();
+    if write.rule != ConflictRule::LastWriterWins || write.content != Content::Tombstone || !has_context {
+        return None;
+    }
+    let winner = object.plain_winner().filter(|winner| winner.content.bytes().is_some() && !winner.is_expired(now));
+    winner.map(|winner| winner.dot)
 }
 
 /// Whether a put replaces its own `version`, together with the writes of other coordinators that it had missed. Only a

@@ -16,6 +16,7 @@ mod reaped_clocks;
 mod replica;
 mod replicas;
 mod rows;
+mod stale_deletes;
 mod stripping;
 
 #[path = "../../../tests/support/src/harness.rs"]
