@@ -419,7 +419,7 @@ struct Task @0x94e8b2a7c06f3d15 {
   # Objects that were outdated, missing or unreadable on this or another node, and were synced or rebuilt since the node
   # started.
   failed @5 :UInt64;
-  # Failed attempts since the node started; they are repeated.
+  # Failed attempts in the current or last run; they are repeated.
   lastMillisecondsAgo @6 :UInt64;
   # The time since the last run ended; all bits set if there was none.
 }

@@ -148,7 +148,7 @@ pub struct TaskProgress {
     pub total: u64,
     /// Objects repaired since the start, here or on peers.
     pub repaired: u64,
-    /// Attempts that failed since the start.
+    /// Attempts that failed in the present run, or in the last one.
     pub failed: u64,
     pub ended_at: Option<Tick>,
 }
@@ -172,7 +172,7 @@ impl TaskProgress {
             return;
         }
         if self.done >= self.total {
-            (self.done, self.total) = (0, 0);
+            (self.done, self.total, self.failed) = (0, 0, 0);
         }
         self.total += count as u64;
     }
@@ -384,9 +384,15 @@ impl MaintenanceScheduler {
             Input::Missing { partition } => self.exchange.begin(self.sync_peers.request_partition(partition)),
             Input::Run { exchange, hints } => {
                 if exchange {
+                    // The retries of an unfinished run become part of this one.
+                    self.exchange.failed = 0;
                     self.exchange.begin(self.sync_peers.request_all());
                 }
                 if exchange || hints {
+                    self.hints.failed = 0;
+                    if self.backlog.unreadable() == 0 {
+                        self.rebuild.failed = 0;
+                    }
                     self.sync_peers.forgive();
                     self.backlog.forgive();
                     self.backlog.look_now(now);
@@ -519,6 +525,10 @@ impl MaintenanceScheduler {
         let hands_over = !self.holdings.is_force_removed();
         let can_take = |target| hands_over && self.sync_peers.can_take_hints(now, &self.holdings, target);
         for target in self.backlog.take_targets(now, can_take) {
+            // Handoffs that overlap are one run.
+            if !self.work.values().any(|work| matches!(work.task, Task::Handoff(_))) {
+                self.hints.failed = 0;
+            }
             self.begin(Task::Handoff(Handoff::new(target)));
         }
         while let Some(next) = self.moves.take(now, &self.holdings, &self.sync_peers) {

@@ -78,7 +78,7 @@ pub struct RepairTask {
     pub total: u64,
     /// Objects that were synced or rebuilt since the node started.
     pub repaired: u64,
-    /// Failed attempts since the node started.
+    /// Failed attempts in the current or last run.
     pub failed: u64,
     /// Milliseconds since the last run ended; `None` if there was none.
     pub last_milliseconds_ago: Option<u64>,

@@ -33,7 +33,8 @@ impl Repair {
 #[command(after_help = "There are four kinds of repair. `exchange` (anti-entropy) syncs partitions with their other \
         owners by comparing Merkle trees, `hints` delivers writes held for other nodes, `scrub` verifies every \
         record on disk, and `rebuild` restores unreadable records from other owners. All of them run automatically; \
-        `quorate repair run` starts them immediately.
+        `quorate repair run` starts them immediately. FAILED counts the attempts of the latest run, and REPAIRED the \
+        records since the node started.
 
 The exit code is 5 if a node has unreadable records or undelivered hints, and 6 if a node does not respond.
 

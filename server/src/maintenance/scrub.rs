@@ -38,8 +38,17 @@ pub(super) struct ScrubStatus {
     /// Partitions that this run, or the last one, has verified.
     pub(super) done: u64,
     pub(super) total: u64,
-    /// Partitions that could not be read completely, since the start.
+    /// Checks that have failed in the last run or since. A requested run starts from 0.
     pub(super) failed: u64,
+    /// Those of them in the run that is in progress.
+    failed_in_run: u64,
+}
+
+impl ScrubStatus {
+    fn note_failure(&mut self) {
+        self.failed += 1;
+        self.failed_in_run += 1;
+    }
 }
 
 /// The speed of a run.
@@ -97,8 +106,9 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
     let show = |change: &dyn Fn(&mut ScrubStatus)| node.maintenance.show(|seen| change(&mut seen.scrub));
     // A regular run takes a week, so `status` shows it only when it has ended.
     let is_shown = speed == Speed::Full;
+    show(&|scrub| scrub.failed_in_run = 0);
     if is_shown {
-        show(&|scrub| (scrub.is_running, scrub.done, scrub.total) = (true, 0, total));
+        show(&|scrub| (scrub.is_running, scrub.done, scrub.total, scrub.failed) = (true, 0, total, 0));
     }
     let mut is_undisturbed = true;
     for partition in partitions {
@@ -126,7 +136,7 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
         return false;
     }
     verify_hints(driver).await;
-    show(&|scrub| (scrub.done, scrub.total) = (total, total));
+    show(&|scrub| (scrub.done, scrub.total, scrub.failed) = (total, total, scrub.failed_in_run));
     with_store(driver, |store| store.scrub_progress().complete()).await;
     show(&|scrub| scrub.is_running = false);
     is_undisturbed
@@ -137,7 +147,7 @@ async fn audit_pages(driver: &Rc<Driver>) {
     let node = Arc::clone(&driver.node);
     match tokio::task::spawn_blocking(move || node.store.audit_pages()).await {
         Ok(true) => {}
-        Ok(false) => driver.node.maintenance.show(|seen| seen.scrub.failed += 1),
+        Ok(false) => driver.node.maintenance.show(|seen| seen.scrub.note_failure()),
         Err(error) => tracing::error!(%error, "the store's page audit panicked"),
     }
 }
@@ -164,7 +174,7 @@ async fn verify_hints(driver: &Rc<Driver>) {
         Ok(report) if report.is_sound() => {}
         Ok(report) => {
             tracing::warn!(?report, "hints are damaged or missing; anti-entropy will deliver the data to its owners");
-            driver.node.maintenance.show(|seen| seen.scrub.failed += 1);
+            driver.node.maintenance.show(|seen| seen.scrub.note_failure());
         }
         Err(error) => tracing::error!(%error, "the hint scrub panicked"),
     }
@@ -180,7 +190,7 @@ async fn verify(driver: &Rc<Driver>, partition: u32, bits: u8, speed: Speed) -> 
             Ok(step) => step,
             Err(error) => {
                 tracing::warn!(partition, %error, "the scrub could not read a partition completely");
-                node.maintenance.show(|seen| seen.scrub.failed += 1);
+                node.maintenance.show(|seen| seen.scrub.note_failure());
                 driver.tell(missing(driver, partition, bits));
                 return is_undisturbed;
             }
