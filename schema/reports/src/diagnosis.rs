@@ -152,6 +152,7 @@ pub struct DiskParts {
     pub logs: u64,
     pub hints: u64,
     pub journals: u64,
+    pub ballast: u64,
     pub unused: u64,
 }
 
@@ -226,8 +227,8 @@ impl Cause {
 
 impl DiskParts {
     /// Each part with its name in the JSON and the metrics.
-    pub fn named(&self) -> [(&'static str, u64); 7] {
-        let Self { data, tombstones, indexes, logs, hints, journals, unused } = *self;
+    pub fn named(&self) -> [(&'static str, u64); 8] {
+        let Self { data, tombstones, indexes, logs, hints, journals, ballast, unused } = *self;
         [
             ("data", data),
             ("tombstones", tombstones),
@@ -235,6 +236,7 @@ impl DiskParts {
             ("logs", logs),
             ("hints", hints),
             ("journals", journals),
+            ("ballast", ballast),
             ("unused", unused),
         ]
     }

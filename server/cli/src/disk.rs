@@ -13,9 +13,9 @@ use super::{
 /// Show what uses disk space, by node and by bucket, and how long writes wait for each disk.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Logs are those of change feeds; the bucket `*` stands for the feed of all buckets. Unused space is \
-        inside the node's files: free pages and reserves. The sizes of buckets are sums over the nodes, and so include \
-        all replicas. The exit code is 5 if a node did not respond.
+    after_help = "Logs are those of change feeds; the bucket `*` stands for the feed of all buckets. The ballast is \
+        space reserved for deletes on a full disk. Unused space is inside the node's files: free pages and reserves. \
+        The sizes of buckets are sums of the replicas on the nodes shown. The exit code is 5 if a node did not respond.
 
 Examples:
   quorate disk
@@ -51,14 +51,15 @@ impl Disk {
 
 fn print_tables(report: &DiskReport, count: usize) -> Result<(), CommandError> {
     let mut rows = Rows::new(
-        "NODE | >TOTAL | >DATA | >TOMBSTONES | >INDEXES | >LOGS | >HINTS | >JOURNALS | >UNUSED | >DISK FREE | >DISK WAIT",
+        "NODE | >TOTAL | >DATA | >TOMBSTONES | >INDEXES | >LOGS | >HINTS | >JOURNALS | >BALLAST | >UNUSED | \
+         >DISK FREE | >DISK WAIT",
     );
     for (name, disk) in &report.nodes.answers {
-        let [data, tombstones, indexes, logs, hints, journals, unused] =
+        let [data, tombstones, indexes, logs, hints, journals, ballast, unused] =
             disk.parts.named().map(|(_, bytes)| output::bytes(bytes));
         let [total, free] = [disk.parts.total(), disk.free_bytes].map(output::bytes);
         let wait = format!("{} ms", output::grouped(disk.wait_ms));
-        rows.push([name.clone(), total, data, tombstones, indexes, logs, hints, journals, unused, free, wait]);
+        rows.push([name.clone(), total, data, tombstones, indexes, logs, hints, journals, ballast, unused, free, wait]);
     }
     rows.print()?;
     let (shown, mut rows) =
@@ -70,6 +71,10 @@ fn print_tables(report: &DiskReport, count: usize) -> Result<(), CommandError> {
         rows.push([bucket.bucket.clone(), total, data, tombstones, log, feed]);
     }
     rows.print_below()?;
+    if !report.nodes.failures.is_empty() {
+        let silent: Vec<&str> = report.nodes.failures.iter().map(|(name, _)| name.as_str()).collect();
+        eprintln!("the sizes of buckets lack the replicas on {}", silent.join(", "));
+    }
     if shown.len() < report.buckets.len() {
         eprintln!("{} smaller bucket(s) not shown; raise --count to see them", report.buckets.len() - shown.len());
     }

@@ -13,10 +13,10 @@ const BUCKETS_MAX: usize = 1_000;
 impl NodeParts {
     /// Returns the node's disk usage. May block.
     pub fn disk_use(&self) -> NodeDisk {
-        let DiskContents { data, tombstones, indexes, logs, hints, journals, unused, buckets } =
+        let DiskContents { data, tombstones, indexes, logs, hints, journals, ballast, unused, buckets } =
             self.store.disk_contents();
         NodeDisk {
-            parts: DiskParts { data, tombstones, indexes, logs, hints, journals, unused },
+            parts: DiskParts { data, tombstones, indexes, logs, hints, journals, ballast, unused },
             free_bytes: self.store.status().disk_free_bytes,
             wait_ms: self.store.disk_wait_ms(),
             buckets: reported(buckets),

@@ -13,6 +13,7 @@ use std::{
 
 use super::store::Store;
 use crate::{
+    disk::ballast::BALLAST_FILE,
     lmdb::{
         dictionaries,
         pages::Pages,
@@ -25,8 +26,7 @@ use crate::{
 /// The unit of a file's allocated blocks, whatever the block size of its file system.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Disk usage in bytes. The fields add up to the size of the files, excluding the ballast file (reserved emergency
-/// space).
+/// Disk usage in bytes. The fields add up to the size of the files.
 #[derive(Clone, Debug, Default)]
 pub struct DiskContents {
     /// Records that have a value, which may have expired.
@@ -40,6 +40,8 @@ pub struct DiskContents {
     pub logs: u64,
     pub hints: u64,
     pub journals: u64,
+    /// The file that reserves space for deletes on a full disk.
+    pub ballast: u64,
     /// Free and partly filled pages, and reserved space.
     pub unused: u64,
     /// Usage per bucket. It shows no data while the store recomputes bucket sizes after an upgrade.
@@ -72,6 +74,7 @@ impl Store {
         let rest = occupied_bytes(&data).saturating_sub(stored);
         contents.journals = journals.saturating_sub(pending).min(rest);
         contents.unused = rest - contents.journals;
+        contents.ballast = occupied_bytes(&self.directory.root.join(BALLAST_FILE));
         contents
     }
 }
