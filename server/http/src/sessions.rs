@@ -1,17 +1,21 @@
 //! Extracts a request's credentials, and pools the cluster clients for requests that this node's coordinator can't
 //! serve directly: lists, watches, session tokens, operators' requests, and failover to other nodes.
 //!
-//! Requests with the same access token share a client. It is closed when it is idle or the token is no longer valid.
+//! Requests with the same access token, address and `User-Agent` share a client, which nodes report as that caller. It
+//! is closed when it is idle or the token is no longer valid.
 
 use std::{
     collections::HashMap,
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
 use admin::client::{self, ClusterConnection, TlsOptions};
-use axum::http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
+use axum::http::{
+    HeaderMap, HeaderValue,
+    header::{AUTHORIZATION, USER_AGENT},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use daemon::NodeView;
 use dynamo::operation::Receipt;
@@ -21,6 +25,15 @@ use super::{Gateway, problem::Problem};
 
 /// Maximum number of open cluster clients. Each has a thread and connections to the nodes.
 const CLIENTS_MAX: usize = 256;
+
+/// With this many clients open, further callers share one for each token, so that a large fleet needs no more threads.
+const OWN_CLIENTS_MAX: usize = 32;
+
+/// The `User-Agent` under which nodes report the callers that share a client.
+const OTHER_CALLERS: &str = "other callers";
+
+/// Nodes report no more of a `User-Agent`, and truncate a client's name, which must keep the signed address after it.
+const AGENT_BYTES_MAX: usize = 64;
 
 /// An unused client is closed after this time, which is longer than the console's polling interval.
 const IDLE_MAX: Duration = Duration::from_secs(15);
@@ -77,7 +90,7 @@ pub(super) struct Sessions {
     clients: Arc<Mutex<Clients>>,
 }
 
-/// By token, and for audited requests by address too. The empty token is anonymous.
+/// By token and caller. The empty token is anonymous.
 #[derive(Default)]
 struct Clients(HashMap<String, Entry>);
 
@@ -110,8 +123,8 @@ impl Gateway {
         self.client_for(origin, headers, false).await
     }
 
-    /// Like `session`, for administrative requests, which nodes log with the sender's address. Each address has its own
-    /// client.
+    /// Like `session`, for administrative requests, which nodes log with the sender's address. Addresses never share
+    /// a client.
     pub(super) async fn audited_session(
         &self,
         origin: &Origin,
@@ -141,7 +154,12 @@ impl Gateway {
             })?,
             (None, _) => String::new(),
         };
-        let suffix = if is_audited { self.node.forwarded_for(&token, origin.address.ip()) } else { String::new() };
+        let suffix_of = |agent: &str, address: IpAddr| format!(" {agent}{}", self.node.forwarded_for(&token, address));
+        let mut suffix = suffix_of(&agent_of(headers), origin.address.ip());
+        if !lock(&self.sessions.clients).has_room_for_own(&format!("{token}{suffix}")) {
+            let address = if is_audited { origin.address.ip() } else { Ipv4Addr::UNSPECIFIED.into() };
+            suffix = suffix_of(OTHER_CALLERS, address);
+        }
         let key = format!("{token}{suffix}");
         let (slot, is_new) = lock(&self.sessions.clients).slot(&key)?;
         if is_new {
@@ -163,6 +181,10 @@ impl Gateway {
 }
 
 impl Clients {
+    fn has_room_for_own(&self, key: &str) -> bool {
+        self.0.len() < OWN_CLIENTS_MAX || self.0.contains_key(key)
+    }
+
     /// The slot of a token, and whether it is new. At the limit it replaces the client that has been idle longest.
     fn slot(&mut self, token: &str) -> Result<(Arc<Slot>, bool), Problem> {
         if let Some(entry) = self.0.get_mut(token) {
@@ -210,6 +232,12 @@ async fn expire(clients: Arc<Mutex<Clients>>, token: String, slot: Weak<Slot>, i
             return;
         }
     }
+}
+
+fn agent_of(headers: &HeaderMap) -> String {
+    let agent = headers.get(USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()));
+    let agent = agent.unwrap_or_default();
+    agent.char_indices().take_while(|(at, _)| *at < AGENT_BYTES_MAX).map(|(_, character)| character).collect()
 }
 
 /// The token in a header: as `Bearer`, or as the password of `Basic`, which browsers and many tools ask for.

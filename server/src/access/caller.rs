@@ -29,6 +29,9 @@ use crate::process::clock::wall_ms;
 /// The audit log gets the first denied request of a connection, and then one in this many.
 const REFUSALS_LOGGED_EACH: u64 = 100_000;
 
+/// The name under which HTTP callers are listed.
+const HTTP_CLIENT: &str = "HTTP";
+
 /// Where a connection comes from.
 #[derive(Clone, Debug)]
 pub struct Origin {
@@ -48,6 +51,8 @@ pub struct Caller {
     token: Option<[u8; 32]>,
     /// Whether it is served while there are no users.
     is_trusted: bool,
+    /// Whether it is a node that acts for an HTTP caller, whose own connection counts the operations.
+    is_forwarded: bool,
     snapshot: RefCell<Arc<Snapshot>>,
     /// The last authorization result: the operations of a batch usually have the same kind and bucket.
     last: RefCell<Option<(Role, Bytes, bool)>>,
@@ -78,8 +83,11 @@ impl Caller {
         let delegated = access.user_of_delegation(credentials);
         let is_trusted = delegated.is_some() || access.check_trusted(origin.address.ip()).is_ok();
         // The connections of one HTTP caller share a client, so there is no port.
-        let forwarded = access.forwarded(client, credentials).map(|(name, ip)| (name, SocketAddr::new(ip, 0)));
-        let (client, address) = forwarded.unwrap_or((client, origin.address));
+        let forwarded = access.forwarded(client, credentials);
+        let (client, agent, address) = match forwarded {
+            Some((agent, ip)) => (HTTP_CLIENT, agent, SocketAddr::new(ip, 0)),
+            None => (client, agent, origin.address),
+        };
         let origin = &Origin { address, ..origin.clone() };
         let (user, token) = match credentials {
             [] => {
@@ -103,6 +111,7 @@ impl Caller {
             origin: origin.clone(),
             token,
             is_trusted,
+            is_forwarded: forwarded.is_some(),
             snapshot: RefCell::new(access.snapshot()),
             last: RefCell::default(),
             refusals: Cell::new(0),
@@ -197,6 +206,15 @@ impl Caller {
     /// Refuses the operations that the caller may not make, and all of them if it or a bucket has used its share. Returns their
     /// buckets if what they read counts for limits.
     pub fn admit(&self, operations: &mut [Result<Command, Failure>]) -> Result<Vec<Bytes>, Failure> {
+        self.admit_as(operations.len() as u64, operations)
+    }
+
+    /// Like `admit`, for the gets whose results a list includes. Limits apply to each, but the list is one operation.
+    pub(crate) fn admit_listed(&self, gets: &mut [Result<Command, Failure>]) -> Result<Vec<Bytes>, Failure> {
+        self.admit_as(0, gets)
+    }
+
+    fn admit_as(&self, count: u64, operations: &mut [Result<Command, Failure>]) -> Result<Vec<Bytes>, Failure> {
         self.access.membership.check_open()?;
         let snapshot = self.current()?;
         if !snapshot.is_open {
@@ -212,7 +230,7 @@ impl Caller {
             }
         }
         let bytes = operations.iter().flatten().map(|operation| operation_bytes(operation) as u64).sum();
-        self.registration.client().count(operations.len() as u64, bytes);
+        self.count(count, bytes);
         if !snapshot.has_rates {
             return Ok(Vec::new());
         }
@@ -225,7 +243,11 @@ impl Caller {
 
     /// Counts a request that has no operations on keys toward the connection's rate.
     pub(crate) fn count_request(&self) {
-        self.registration.client().count(1, 0);
+        self.count(1, 0);
+    }
+
+    fn count(&self, operations: u64, bytes: u64) {
+        self.registration.client().count(if self.is_forwarded { 0 } else { operations }, bytes);
     }
 
     /// Whether the caller may read what is stored under a name, or under all.

@@ -30,7 +30,7 @@ pub fn secret_token(secret: &Secret) -> Option<String> {
 }
 
 /// Returns the signed suffix that a node appends to its client name when it acts for an HTTP caller, so that the audit
-/// log shows the caller's address.
+/// log and the reports show the caller's address. A space and the caller's `User-Agent` may precede it.
 pub fn forwarded_for(secret: &Secret, token: &str, caller: IpAddr) -> String {
     format!("{FORWARDED}{caller}{MARK}{}", address_proof(secret, token.as_bytes(), caller).to_hex())
 }
@@ -46,14 +46,14 @@ fn proof(secret: &Secret, user: &str) -> Hash {
 }
 
 impl Access {
-    /// The client's own name and its caller's address, if a node vouches for that address.
+    /// The `User-Agent` and the address of a client's HTTP caller, if a node vouches for that address.
     pub(super) fn forwarded<'c>(&self, client: &'c str, token: &[u8]) -> Option<(&'c str, IpAddr)> {
-        let (name, rest) = client.split_once(FORWARDED)?;
+        let (name, rest) = client.rsplit_once(FORWARDED)?;
         let (caller, shown) = rest.split_once(MARK)?;
         let (caller, shown) = (caller.parse().ok()?, Hash::from_hex(shown).ok()?);
         let secrets = self.membership.secrets.known();
         let is_proven = secrets.all().any(|secret| address_proof(secret, token, caller) == shown);
-        is_proven.then_some((name, caller))
+        is_proven.then(|| (name.split_once(' ').map_or("", |(_, agent)| agent), caller))
     }
 
     /// The user that another node vouches for, if this is such a token.

@@ -71,6 +71,14 @@ pub(super) async fn owner_list(
     Ok(list)
 }
 
+/// Whether a query only serves to compare this replica with that of another owner. A client asks one owner for the
+/// items' results. If it needs none, it begins with the first owner.
+pub(super) fn is_comparison(driver: &Driver, query: &Query) -> bool {
+    let ring = driver.ring_snapshot();
+    let first = ring.layout().owners(ring.layout().partition(&query.any_address().store_key.id())).next();
+    query.detail == Detail::Digest && first != driver.node.membership.me()
+}
+
 async fn by_key(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerList, Failure> {
     let mut walk = GroupWalk::new(query.clone(), now());
     loop {

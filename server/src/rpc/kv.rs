@@ -161,7 +161,8 @@ impl Kv {
         query: &Query,
     ) -> Result<OwnerList, Failure> {
         let kind = if query.by_score { Kind::Ranking } else { Kind::List };
-        let read = RangeRead::new(kind, Target::Group { bucket: &query.bucket, group: &query.group }, arrival.at);
+        let mut read = RangeRead::new(kind, Target::Group { bucket: &query.bucket, group: &query.group }, arrival.at);
+        read.is_comparison = super::groups::is_comparison(arrival.driver, query);
         let serve = async {
             arrival.driver.node.membership.check_enabled(Feature::DataTypes)?;
             let admitted = self.intake.quota.admit(1)?.for_client();
@@ -169,14 +170,14 @@ impl Kv {
         };
         let (mut list, _admitted) = self.intake.read_range(&read, serve, |(list, _)| list.items.len()).await?;
         let mut results: Vec<Reply> = list.items.iter_mut().map_while(|item| Some(*item.result.take()?)).collect();
-        // The results count as gets. If a limit refuses them, the client sends those, and retries as usual.
+        // Limits count the results as gets. If one refuses them, the client sends those, and retries as usual.
         let get = |item| {
             let action = Action::Get { without_values: query.detail != Detail::Values };
             Ok(Operation { address: query.address_of(item), consistency: Default::default(), action }.into())
         };
         let mut gets: Vec<_> = list.items[..results.len()].iter().map(get).collect();
         let caller = self.intake.caller.as_ref().filter(|_| !gets.is_empty());
-        if let Ok(buckets) = caller.map(|caller| caller.admit(&mut gets)).transpose()
+        if let Ok(buckets) = caller.map(|caller| caller.admit_listed(&mut gets)).transpose()
             && gets.iter().all(Result::is_ok)
         {
             self.intake.driver.node.backlog.make_room(&self.connection, &mut results).await;

@@ -19,7 +19,7 @@ from cluster import SCHEMA, WAIT_SECONDS, Cluster, Node, binary, slow_disk
 
 import quorate
 
-KINDS = ("data", "tombstones", "indexes", "logs", "hints", "journals", "unused")
+KINDS = ("data", "tombstones", "indexes", "logs", "hints", "journals", "ballast", "unused")
 HOSTILE = "\x1b[2J"
 
 
@@ -172,6 +172,41 @@ def test_clients_ranks_by_rate_and_sees_a_client_that_keeps_no_connection(node: 
     assert ("HTTP", "cron/1.0", "127.0.0.1") in [(it["client"], it["agent"], it["host"]) for it in listed["closed"]]
 
 
+def test_a_list_is_one_operation_however_many_items_and_owners_it_has() -> None:
+    with Cluster(nodes=3) as cluster:
+        first = cluster.nodes[0]
+        with connect(first) as db:
+            for at in range(100):
+                db.bucket("shop", level="all").ranking("sold").add(f"m{at}", at)
+        with connect(first, "board") as db:
+            for level in ("one", "quorum", "all"):
+                assert len(db.bucket("shop", level=level).ranking("sold").top(100)) == 100
+                db.bucket("shop", level=level).group("sold").list()
+            clients = [client for node in json.loads(first.fetch("/v1/clients")) for client in node["clients"]]
+        assert sum(client["operations"] for client in clients if client["client"] == "board") == 6
+        assert sum(counted(node, "ranking") for node in cluster.nodes) == 3
+
+
+def test_http_callers_are_named_until_there_are_too_many(node: Node) -> None:
+    def count_as(agent: str) -> None:
+        request = Request(f"{node.url}/v1/buckets/callers/groups/g/keys", headers={"User-Agent": agent})
+        build_opener(ProxyHandler({})).open(request, timeout=WAIT_SECONDS).close()
+
+    def find_slow() -> Any:
+        count_as("report for sales/1.0")
+        return report(node, "slow", "--bucket", "callers")["requests"]
+
+    with connect(node) as db:
+        db.bucket("callers").group("g").put_many({f"{at:04}": "x" * 200 for at in range(1_000)})
+    lists = wait_for(lambda: [it for it in find_slow() if it["operation"] == "list"])
+    assert {it["client"] for it in lists} == {"HTTP (report for sales/1.0)"}
+    for at in range(40):
+        count_as(f"fleet/{at}")
+    listed = run(node, "clients")
+    assert "HTTP (other callers)" in listed
+    assert "quorate-http" not in listed
+
+
 def test_disk_finds_an_oversized_change_log_before_and_after_a_checkpoint() -> None:
     with Cluster(nodes=1) as cluster:
         [node] = cluster.nodes
@@ -201,7 +236,7 @@ def test_disk_finds_an_oversized_change_log_before_and_after_a_checkpoint() -> N
             node.wait()
 
         def is_size_of_files() -> bool:
-            files = sum(path.stat().st_blocks * 512 for path in (node.data / "data").rglob("*") if path.is_file())
+            files = sum(path.stat().st_blocks * 512 for path in node.data.rglob("*") if path.is_file())
             return bool(abs(report(node, "disk")["nodes"][0]["total_bytes"] - files) < 65_536)
 
         wait_for(is_size_of_files)

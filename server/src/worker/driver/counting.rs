@@ -32,6 +32,8 @@ pub struct RangeRead<'r> {
     pub(super) patience: Duration,
     /// How long the read has waited for the index of a ranking (sorted set) to be built.
     pub(crate) index_wait: Cell<Duration>,
+    /// Whether another owner serves and counts the same call. Then this node counts only a failure.
+    pub(crate) is_comparison: bool,
 }
 
 /// A guard that records a range read when it is dropped. This also covers the slowest reads, which callers cancel.
@@ -43,12 +45,13 @@ struct RunningRead<'r> {
     /// How the read ended; `None` if it was refused.
     ending: Option<Ending>,
     items: usize,
+    has_failed: bool,
 }
 
 impl<'r> RangeRead<'r> {
     pub fn new(kind: Kind, target: Target<'r>, arrived: Instant) -> Self {
         let request = Request { asked: Asked::range(kind), target };
-        Self { request, arrived, patience: Duration::ZERO, index_wait: Cell::default() }
+        Self { request, arrived, patience: Duration::ZERO, index_wait: Cell::default(), is_comparison: false }
     }
 
     /// Marks the read as a long poll that may wait for up to `wait_ms`.
@@ -66,11 +69,15 @@ impl Driver {
         serve: impl Future<Output = Result<T, Failure>>,
         items: impl FnOnce(&T) -> usize,
     ) -> Result<T, Failure> {
-        caller.inspect(|caller| caller.count_request());
-        self.count_arrivals([read.request]);
+        if !read.is_comparison {
+            caller.inspect(|caller| caller.count_request());
+            self.count_arrivals([read.request]);
+        }
         let ending = Some(Ending::CANCELED);
-        let mut running = RunningRead { driver: self, read, caller, started: Instant::now(), ending, items: 0 };
+        let mut running =
+            RunningRead { driver: self, read, caller, started: Instant::now(), ending, items: 0, has_failed: false };
         let result = serve.await;
+        running.has_failed = result.is_err();
         match result.as_ref().map(items) {
             Err(failure) if is_refusal(failure) => {
                 self.refuse(failure.code, 1);
@@ -146,9 +153,11 @@ impl Driver {
 
 impl Drop for RunningRead<'_> {
     fn drop(&mut self) {
-        let Self { driver, read, caller, started, ending: Some(ending), items } = *self else { return };
+        let Self { driver, read, caller, started, ending: Some(ending), items, has_failed } = *self else { return };
         let took = read.arrived.elapsed().saturating_sub(read.patience);
-        driver.node.operation_metrics[driver.number].note(read.request.asked, ending, took);
+        if !read.is_comparison || has_failed {
+            driver.node.operation_metrics[driver.number].note(read.request.asked, ending, took);
+        }
         if driver.is_slow(took) {
             driver.note_slow_range(read, caller.map(|caller| &**caller.identity()), (started, took), (ending, items));
         }
