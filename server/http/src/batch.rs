@@ -67,6 +67,7 @@ struct Line {
     value_base64: Option<String>,
     context: Option<String>,
     ttl: Option<String>,
+    expires_at: Option<String>,
     #[serde(default)]
     as_sibling: bool,
 }
@@ -231,13 +232,20 @@ fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Resu
     let context = context.transpose().map_err(|error| wrong(&error.message))?;
     let ttl =
         line.ttl.as_deref().map(format::parse_ttl).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
+    let expires_at = line.expires_at.as_deref().map(format::parse_time).transpose();
+    let ttl_ms = match expires_at.map_err(|error| wrong(&format!("expires_at: {error}")))? {
+        Some(_) if ttl.is_some() => return Err(wrong(&"a put cannot have both ttl and expires_at")),
+        Some(time) => execution::expiry(time),
+        None => execution::ttl_ms(ttl),
+    };
     let is_put = line.op == Kind::Put;
     if value.is_some() != is_put
-        || !is_put && (ttl.is_some() || line.as_sibling)
+        || !is_put && (ttl_ms > 0 || line.as_sibling)
         || line.op == Kind::Get && context.is_some()
     {
         return Err(wrong(
-            &"a put requires a value, and only a put may have value, ttl or as_sibling; a get may not have a context",
+            &"a put requires a value, and only a put may have value, ttl, expires_at or as_sibling; a get may not \
+              have a context",
         ));
     }
     if line.as_sibling && context.as_ref().is_some_and(|context| !context.is_empty()) {
@@ -252,11 +260,7 @@ fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Resu
     }
     let action = match line.op {
         Kind::Get => Action::Get { without_values: false },
-        Kind::Put => execution::put(
-            value,
-            context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(),
-            execution::ttl_ms(ttl),
-        )?,
+        Kind::Put => execution::put(value, context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(), ttl_ms)?,
         Kind::Delete => execution::delete(context.as_ref())?,
     };
     let address = Address::named(&bucket, bytes("group", line.group, line.group_base64)?.as_deref(), key);
