@@ -198,7 +198,11 @@ async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
         }
         return show_next(cluster);
     }
-    let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
+    let Some(connection) = connect_if_open(cluster).await? else {
+        output::print_line("\n# the cluster has users, so the demo is skipped, and the commands below need a token")?;
+        output::print_line("export QUORATE_TOKEN=…")?;
+        return show_next(cluster);
+    };
     show_put_and_get(&connection).await?;
     show_conflict(&connection).await?;
     show_a_death(cluster, &connection).await?;
@@ -207,6 +211,23 @@ async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
     connection.close().await;
     show_next(cluster)?;
     Ok(())
+}
+
+/// Connects unless the cluster has users, who may have been added since it was created.
+async fn connect_if_open(cluster: &LocalCluster) -> Result<Option<ClusterConnection>, CommandError> {
+    let connect = async {
+        let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
+        let is_open = cluster.is_new() || admin::users::is_open(&connection).await?;
+        Ok::<_, CommandError>(is_open.then_some(connection))
+    };
+    match connect.await {
+        Err(error) if is_denied(&error) => Ok(None),
+        connected => connected,
+    }
+}
+
+fn is_denied(error: &CommandError) -> bool {
+    error.code == "unauthenticated" || error.code == "forbidden"
 }
 
 /// The arguments of a command that asks these nodes.

@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, io::ErrorKind};
 use dynamo::layout::ConflictRule;
 use redis_proxy::{Database, Proxy};
 
-use super::arguments_for;
+use super::{arguments_for, is_denied};
 use crate::{
+    arguments::Cluster,
     client,
     exit::CommandError,
     local::LocalCluster,
@@ -21,9 +22,13 @@ const PORTS_TRIED: u16 = 20;
 
 pub(super) async fn start(cluster: &LocalCluster) -> Result<Proxy, CommandError> {
     let arguments = arguments_for(cluster.url(), cluster.identity());
-    let creator = client::builder(arguments.url(), &arguments.identity).timeout(arguments.timeout).connect().await?;
-    creator.ensure_bucket(BUCKET).conflict_rule(ConflictRule::Strong).await?;
-    creator.close().await;
+    match create_bucket(&arguments).await {
+        Err(error) if is_denied(&error) => output::say!(
+            "\n# Redis clients must send a token with AUTH. If the bucket {BUCKET} is missing, create it as an \
+             operator\nquorate bucket create {BUCKET} --conflict-rule strong"
+        )?,
+        created => created?,
+    }
     let databases = BTreeMap::from([(0, Database { bucket: BUCKET.to_owned(), has_independent_keys: true })]);
     let mut port = PORT_DEFAULT;
     let proxy = loop {
@@ -35,4 +40,11 @@ pub(super) async fn start(cluster: &LocalCluster) -> Result<Proxy, CommandError>
     output::say!("\n# the Redis protocol at redis://127.0.0.1:{port}/0: the bucket {BUCKET}, with independent-keys")?;
     output::say!("redis-cli -p {port} set greeting hello")?;
     Ok(proxy)
+}
+
+async fn create_bucket(arguments: &Cluster) -> Result<(), CommandError> {
+    let creator = client::builder(arguments.url(), &arguments.identity).timeout(arguments.timeout).connect().await?;
+    creator.ensure_bucket(BUCKET).conflict_rule(ConflictRule::Strong).await?;
+    creator.close().await;
+    Ok(())
 }
