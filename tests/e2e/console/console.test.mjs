@@ -147,10 +147,10 @@ describe('the console', { timeout: 600_000 }, () => {
     await open('keys/sales');
     await page.getByRole('link', { name: 'group a/b / jam' }).click();
     await page.getByRole('article', { name: 'Counter' }).waitFor();
-    await page.getByText('2 keys, in key order').waitFor();
-    await button('By score').click();
     await page.getByText('2 members, highest score first').waitFor();
     assert.deepEqual(await page.locator('.list li').allTextContents(), ['1.tea9007199254740993', '2.jam3']);
+    await button('By key').click();
+    await page.getByText('2 keys, in key order').waitFor();
   });
 
   it('puts bytes back as they were, but for what was changed', async () => {

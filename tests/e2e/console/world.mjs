@@ -22,7 +22,7 @@ const START_MS = 120_000;
 const RESERVE_PORTS = 'import sys, cluster\nfor _ in sys.stdin: print(cluster.free_port(), flush=True)';
 const SUPPORT = fileURLToPath(new URL('../../support', import.meta.url));
 
-async function until(what, isSo) {
+export async function until(what, isSo) {
   const end = Date.now() + START_MS;
   while (!(await isSo().catch(() => false))) {
     if (Date.now() > end) {
@@ -60,7 +60,9 @@ export class Cluster {
       for (const name of names) {
         await cluster.serve(name);
       }
-      await cluster.grow();
+      if (names.length > 1) {
+        await cluster.grow();
+      }
       return cluster;
     } catch (error) {
       await cluster.close();

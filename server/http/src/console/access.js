@@ -24,5 +24,18 @@ export const isOwner = (app) => owned(app).length > 0;
  * @param {App} app
  * @param {string} bucket A name or a pattern.
  */
-export const owns = (app, bucket) =>
-  owned(app).some((pattern) => (pattern.endsWith('*') ? bucket.startsWith(pattern.slice(0, -1)) : pattern === bucket));
+export const owns = (app, bucket) => owned(app).some((pattern) => matches(pattern, bucket));
+
+/**
+ * Whether the user may edit the keys of a bucket. The console reads a key before it changes it.
+ * @param {App} app
+ * @param {string} bucket
+ */
+export function mayEdit(app, bucket) {
+  const rights = app.feeds.whoami.data?.rights.filter((right) => matches(right.buckets, bucket)) ?? [];
+  return owns(app, bucket) || ['read', 'write'].every((role) => rights.some((right) => right.role === role));
+}
+
+/** @type {(pattern: string, bucket: string) => boolean} */
+const matches = (pattern, bucket) =>
+  pattern.endsWith('*') ? bucket.startsWith(pattern.slice(0, -1)) : pattern === bucket;

@@ -20,11 +20,29 @@ export const session = {
   },
 };
 
+/** The token in what was pasted, without the quotes that editors and chats put around it. */
+export function parseToken(pasted) {
+  const token = pasted.replace(/^[\s"'`\p{Pi}\p{Pf}„‚\p{Cf}]+|[\s"'`\p{Pi}\p{Pf}\p{Cf}]+$/gu, '');
+  // A browser can't send other characters in a header.
+  const [stray] = token.match(/[^!-~]/u) ?? [];
+  if (token === '' || stray) {
+    const what = stray ? `contains “${stray}” (U+${stray.codePointAt(0).toString(16).toUpperCase().padStart(4, '0')})` : 'is empty';
+    throw new Problem({ detail: `This is not a token: it ${what}. Copy the token again, without the text around it` });
+  }
+  return token;
+}
+
+let nodeAheadMs = 0;
+
+/** The time on the node, to about a second. The browser's own clock may be wrong. */
+export const nodeTime = () => Date.now() + nodeAheadMs;
+
 /** An error as the node explains it, or that it does not answer. */
 export class Problem extends Error {
   constructor({ detail, code = '', status = 0, maybe_applied: maybeApplied = false, context = null }) {
     super(detail);
-    Object.assign(this, { code, status, maybeApplied, context });
+    this.code = code;
+    Object.assign(this, { status, maybeApplied, context });
   }
 
   /** Whether the node itself said nothing, or a proxy answered in its place. */
@@ -54,6 +72,7 @@ export async function request(method, path, { body, headers = {}, timeout = TIME
   try {
     const options = { method, body, headers: { ...SCRIPTED, ...headers, ...authorization }, cache: 'no-store', signal: AbortSignal.any(signals) };
     response = await fetch(path, options);
+    nodeAheadMs = Date.parse(response.headers.get('date')) - Date.now() || nodeAheadMs;
     // The body belongs to the request: a node can go away in the middle of it.
     const text = await response.text();
     // 300 is how siblings come.
@@ -156,7 +175,7 @@ export function decodeKey(text) {
 /** Browsers take these for steps in a path, however they are encoded. */
 const isStep = (name) => name === '.' || name === '..';
 
-/** @typedef {{ bucket: string, group?: string }} Scope A bucket, or one of its groups by its percent-encoded name. */
+/** @import { Scope } from './types.js' */
 
 /** @param {Scope} scope */
 function pathOf({ bucket, group }) {
@@ -182,7 +201,11 @@ async function operate(op, { bucket, group }, key, rest = {}) {
   return result;
 }
 
-/** A page of a bucket's keys in ring order, or of a group's items in key order, and where the next one starts. */
+/**
+ * A page of a bucket's keys in ring order, or of a group's items in key order, and where the next one starts.
+ * @param {Scope} scope
+ * @param {{ prefix?: string, after?: string, limit: number, groups?: boolean, signal?: AbortSignal }} options
+ */
 export async function listKeys(scope, { prefix, after, limit, groups, signal }) {
   const query = new URLSearchParams({ limit, ...(prefix && { prefix }), ...(after && { after }), ...(groups && { groups }) });
   // A prefix that few keys have takes a look at all of them.
@@ -217,6 +240,11 @@ export async function listRanking(scope, { after, limit, signal }) {
   return { keys: top.map(([member, score]) => ({ group: scope.group, key: bytesOf(member), score })), next };
 }
 
+/** The number of a ranking's members. Fails if the group is not a ranking. */
+export async function countRanking(scope) {
+  return JSON.parse((await request('GET', `${pathOf(scope)}/ranking/count?timeout=30s`, { timeout: 60_000 })).text).count;
+}
+
 /** All siblings of a key, with the context that a write needs to replace them. */
 export async function readKey(scope, key) {
   const address = addressOf(scope, key);
@@ -242,14 +270,13 @@ export async function readKey(scope, key) {
 }
 
 /** Replaces exactly what was read with this context. Returns how many siblings there are now. */
-export async function putKey(scope, key, bytes, { context, ttl }) {
+export async function putKey(scope, key, bytes, { context, expiry }) {
   const address = addressOf(scope, key);
   if (address === null) {
-    return (await operate('put', scope, key, { value_base64: base64Of(bytes), context, ...(ttl && { ttl }) })).siblings;
+    return (await operate('put', scope, key, { value_base64: base64Of(bytes), context, ...expiry })).siblings;
   }
   const headers = { 'Content-Type': 'application/octet-stream', 'Quorate-Context': context };
-  const query = ttl ? `?ttl=${encodeURIComponent(ttl)}` : '';
-  const stored = await request('PUT', address + query, { body: bytes, headers, timeout: 60_000 });
+  const stored = await request('PUT', `${address}?${new URLSearchParams(expiry)}`, { body: bytes, headers, timeout: 60_000 });
   return Number(stored.headers.get('quorate-siblings'));
 }
 

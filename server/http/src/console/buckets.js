@@ -36,7 +36,10 @@ function draw(app) {
     recount(app);
   }
   const { counts } = app.local;
-  const { rows, filter, omitted } = filtered(app, byName(merged(app)));
+  const all = merged(app);
+  const { rows, filter, omitted } = filtered(app, byName(all.filter((one) => !isGone(one))));
+  const gone = all.filter(isGone);
+  const deadBytes = gone.reduce((sum, one) => sum + (one.dead_bytes ?? 0), 0);
   const aside = el(
     'div.buttons',
     {},
@@ -55,7 +58,19 @@ function draw(app) {
     failed.map((feed) => part(feed, () => null)),
     rows.length > 0 ? table('Buckets', columns(app), rows) : counts?.data && el('p.loading', {}, 'No buckets found.'),
     omitted,
+    deadBytes > 0 &&
+      el('p.quiet', {}, `${bytes(deadBytes)} of dead records remain of ${several(gone.length, 'empty bucket')}.`),
   );
+}
+
+/**
+ * Whether a bucket has neither keys nor settings, as after a drop. Nodes list it until its dead records are reaped.
+ * @param {Bucket} bucket
+ */
+export function isGone(bucket) {
+  const found = new Map(Object.entries({ ...bucket, ...bucket.limits }));
+  const defaults = Object.entries({ ...DEFAULTS, ...STORAGE, ...NO_FEED_OR_PROTECTION, ...NO_LIMITS });
+  return bucket.keys === 0 && defaults.every(([name, value]) => (found.get(name) ?? value) === value);
 }
 
 /** @param {App} app */

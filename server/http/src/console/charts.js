@@ -161,7 +161,7 @@ export const percent = (ratio) => `${(ratio * 100).toFixed(1)} %`;
 export const clockTime = (milliseconds) => new Date(milliseconds).toLocaleTimeString('en-GB');
 
 export const dateTime = (milliseconds) =>
-  new Date(milliseconds).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'short' });
+  new Date(milliseconds).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' });
 
 /** A part of a whole, for a look; the number stands beside it. */
 export function bar(ratio, kind = '') {

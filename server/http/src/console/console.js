@@ -3,17 +3,20 @@
  * until the tab is closed.
  */
 
+import { mayEdit } from './access.js';
 import {
-  base64Of, bytesOf, decodeKey, deleteKey, encodeKey, fromBase64, fromHex, get, hexOf, listKeys, listRanking, putKey,
+  Problem, base64Of, bytesOf, decodeKey, deleteKey, encodeKey, get, hexOf, listKeys, listRanking, parseToken, putKey,
   readKey, request, session, textOf,
 } from './api.js';
 import { autopilot } from './autopilot.js';
 import { backups } from './backups.js';
-import { COUNTED_MAX, buckets } from './buckets.js';
+import { COUNTED_MAX, buckets, isGone } from './buckets.js';
 import { action, bytes, clockTime, count, duration, el, entry, facts, patch, prose, several } from './charts.js';
 import { disk } from './disk.js';
+import { confirmDiscard, drawEditor, modeButtons, newEditor, reloaded } from './editor.js';
 import { hotKeys } from './hot-keys.js';
 import { load as loadView } from './load.js';
+import { isRanking, protectRanking } from './rankings.js';
 import { regions } from './regions.js';
 import { slow } from './slow.js';
 import { users } from './users.js';
@@ -95,6 +98,7 @@ async function poll(name) {
       return;
     }
     Object.assign(feed, { data, problem: null, at: Date.now() });
+    lastUser = app.feeds.whoami.data?.user ?? lastUser;
   } catch (problem) {
     if (turn !== feed.turn) {
       return;
@@ -145,6 +149,9 @@ function tick() {
 let isSignedOut = false;
 let isSigningIn = false;
 
+/** The user whose data the page holds. */
+let lastUser = null;
+
 /** Continues with the token that `obtain` returns. Requests that are refused meanwhile don't open the sign-in dialog. */
 async function signInWith(obtain) {
   isSigningIn = true;
@@ -171,19 +178,23 @@ function askForToken(problem) {
 
 function signIn(why) {
   const run = async ({ elements: { token } }) => {
-    session.signIn(token.value.trim());
+    session.signIn(parseToken(token.value));
+    let me;
     try {
-      await get('/v1/whoami');
+      me = await get('/v1/whoami');
     } catch (problem) {
       session.signOut();
       throw problem;
     }
     isSignedOut = false;
     forgetAnswers();
-    // What was refused before is asked for again, but not at the cost of a value that somebody is writing.
-    if (keys.editor === null) {
-      Object.assign(keys, { buckets: null, bucket: null, key: '' });
+    if (lastUser !== null && me.user !== lastUser) {
+      forgetUser();
+    } else if (keys.editor === null) {
+      // What was refused before is asked for again, but not at the cost of a value that the user is writing.
+      forgetKeys();
     }
+    lastUser = me.user;
     openKeys();
     tick();
   };
@@ -200,10 +211,20 @@ function signIn(why) {
   });
 }
 
+/** Nothing that a user saw or typed may stay in the page for the next one, nor in its address. */
+function forgetUser() {
+  forgetKeys();
+  document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
+  element('toasts').replaceChildren();
+  history.replaceState(null, '', `#${place().view}`);
+}
+
 function signOut() {
-  session.signOut();
-  // Nothing of what this user saw may stay in the page.
-  location.reload();
+  confirmDiscard(keys.editor, () => {
+    session.signOut();
+    forgetUser();
+    location.reload();
+  });
 }
 
 // The frame.
@@ -279,21 +300,29 @@ const SHOWN_BYTES = 64 << 10;
 const BUCKET_LISTINGS = { keys: 'Plain keys', all: 'With groups' };
 const GROUP_LISTINGS = { keys: 'By key', ranking: 'By score' };
 
-const keys = {
-  buckets: null, bucket: null, group: '', listing: null, prefix: '', list: null, key: '', found: null, editor: null, modes: {}, stop: null,
-};
+const keys = {};
+
+function forgetKeys() {
+  keys.stop?.abort();
+  Object.assign(keys, {
+    buckets: null, bucket: null, group: '', listing: null, prefix: '', list: null, key: '', found: null, editor: null, modes: {}, stop: null,
+  });
+}
 
 /** The address of a view of keys on this page. */
 const link = ({ bucket, group }, key) =>
   ['#keys', encodeURIComponent(bucket) + (group ? `:${group}` : ''), ...(key ? [encodeKey(key)] : [])].join('/');
 
 /** Asks for something once. An answer that has been overtaken by another question goes to an object that nobody shows any more. */
-async function load(slot, run, data) {
-  const feed = { data, problem: null, isBusy: true, again: () => load(slot, run, data) };
+async function load(slot, run, data, onanswer) {
+  const feed = { data, problem: null, isBusy: true, again: () => load(slot, run, data, onanswer) };
   keys[slot] = feed;
   draw();
   try {
     feed.data = await run();
+    if (keys[slot] === feed) {
+      onanswer?.(feed.data);
+    }
   } catch (problem) {
     feed.problem = problem;
     askForToken(problem);
@@ -311,7 +340,7 @@ function answered(feed, show) {
   ];
 }
 
-const loadBuckets = () => load('buckets', () => get('/v1/buckets'));
+const loadBuckets = () => load('buckets', async () => (await get('/v1/buckets')).filter((one) => !isGone(one)), keys.buckets?.data);
 
 function loadList(more) {
   keys.stop?.abort();
@@ -320,33 +349,56 @@ function loadList(more) {
   const before = more ? list.data : { keys: [], next: undefined };
   return load('list', async () => {
     const options = { prefix, after: before.next, limit: PAGE, groups: listing === 'all', signal };
+    // Until the user chooses, a ranking is listed by score. If it can't be, its items can still be listed by key.
+    if (listing === null && !prefix && !more && await isRanking({ bucket, group }).catch(() => false)) {
+      const ranked = await listRanking({ bucket, group }, options).catch(() => null);
+      if (ranked) {
+        signal.throwIfAborted();
+        keys.listing = 'ranking';
+        return ranked;
+      }
+    }
     let page = await (listing === 'ranking' ? listRanking : listKeys)({ bucket, group }, options);
-    // Until the user chooses, a bucket without plain keys shows the items of its groups.
-    if (listing === null && !group && !more && page.keys.length === 0) {
-      keys.listing = 'all';
-      page = await listKeys({ bucket }, { ...options, groups: true });
+    // Likewise, a bucket without plain keys shows the items of its groups.
+    if (listing === null && !group) {
+      keys.listing = page.keys.length === 0 ? 'all' : 'keys';
+      page = keys.listing === 'all' ? await listKeys({ bucket }, { ...options, groups: true }) : page;
     }
     return { keys: [...before.keys, ...page.keys], next: page.next };
   }, more ? before : undefined);
 }
 
-const loadKey = (data) => load('found', () => readKey(keys, decodeKey(keys.key)), data);
+const loadKey = (data) => load('found', () => readKey(keys, decodeKey(keys.key)), data, ({ siblings }) => {
+  keys.editor &&= reloaded(keys.editor, siblings);
+});
+
+/** Whether the address names the key that is open. */
+function isAtOpenKey() {
+  const { view, bucket, group, key } = place();
+  return view === 'keys' && bucket === keys.bucket && group === keys.group && key === keys.key;
+}
 
 /** Reads what the address names, if it has changed. */
 function openKeys() {
   const { view, bucket, group, key } = place();
-  if (view !== 'keys' || isSignedOut) {
+  if (isSignedOut) {
+    return;
+  }
+  // Other views create and drop buckets, so no list outlives a visit to them.
+  if (view !== 'keys') {
+    forgetKeys();
     return;
   }
   if (bucket !== keys.bucket || group !== keys.group) {
-    Object.assign(keys, { bucket, group, listing: null, prefix: '', list: null, key: '', found: null, editor: null });
+    forgetKeys();
+    Object.assign(keys, { bucket, group });
     if (bucket) {
       loadList();
     }
   }
   if (key !== keys.key) {
     Object.assign(keys, { key, found: null, editor: null, modes: {} });
-    if (key) {
+    if (bucket && key) {
       loadKey();
       // The list is from an earlier time.
       const { data } = keys.list;
@@ -372,7 +424,7 @@ function drawKeys() {
     el(`div.keys${keys.key ? '.has-key' : ''}`, {},
       el('section.card.list', { 'aria-label': 'Keys' }, drawList()),
       el('section.key', { 'aria-label': 'Key' },
-        keys.key ? answered(keys.found, drawKey) : el('p.loading', {}, 'Select a key, or create a new one.'))),
+        keys.key ? answered(keys.found, drawKey) : el('p.loading', {}, mayEdit(app, keys.bucket) ? 'Select a key, or create a new one.' : 'Select a key.'))),
   ];
 }
 
@@ -408,7 +460,7 @@ function drawBuckets() {
   const offer = () => records > COUNTED_MAX && el('p.quiet', {},
     `Listing buckets scans all ${count(records)} records. `, action('.small', loadBuckets, 'List buckets'));
   return el('section.card', {},
-    el('header', {}, el('h2', {}, 'Buckets'), form),
+    el('header', {}, el('h2', {}, 'Buckets'), el('div.buttons', {}, form, keys.buckets && refreshButton(keys.buckets, loadBuckets))),
     keys.buckets === null
       ? offer()
       : answered(keys.buckets, (data) => (data.length === 0
@@ -416,13 +468,19 @@ function drawBuckets() {
         : el('ul.buckets', {}, data.map(bucket)))));
 }
 
+const refreshButton = (feed, refresh) => action('', refresh, 'Refresh', { disabled: feed.isBusy });
+
 function drawList() {
   const filter = (event) => {
     event.preventDefault();
     keys.prefix = event.target.elements.prefix.value;
     loadList();
   };
-  const isRanking = keys.listing === 'ranking';
+  const clear = (event) => {
+    event.target.form.elements.prefix.value = keys.prefix = '';
+    loadList();
+  };
+  const byScore = keys.listing === 'ranking';
   const choose = (listing) => {
     Object.assign(keys, { listing }, listing === 'ranking' && { prefix: '' });
     loadList();
@@ -430,25 +488,27 @@ function drawList() {
   const choices = Object.entries(keys.group ? GROUP_LISTINGS : BUCKET_LISTINGS).map(([listing, title]) =>
     action('.small', () => choose(listing), title, { 'aria-pressed': String(listing === (keys.listing ?? 'keys')) }));
   const empty = keys.group ? 'This group has no items.' : `This bucket has no ${keys.listing === 'all' ? '' : 'plain '}keys.`;
-  const order = isRanking ? 'highest score first' : `in ${keys.group ? 'key' : 'ring'} order`;
+  const order = byScore ? 'highest score first' : `in ${keys.group ? 'key' : 'ring'} order`;
   const item = ({ group, key, siblings, bytes: size, score }, at) => {
     const [href, isHere] = [link({ bucket: keys.bucket, group }, key), group === keys.group];
     return el('li', { 'data-key': href }, el('a', { href, 'aria-current': isHere && encodeKey(key) === keys.key && 'true' },
-      isRanking && el('small', {}, `${count(at + 1)}.`),
+      byScore && el('small', {}, `${count(at + 1)}.`),
       el('span.text', {}, !isHere && [groupName(group), ' / '], nameOf(key)),
       siblings > 1 && badge('warning', `${siblings} siblings`), el('small', {}, score ?? bytes(size))));
   };
   return [
     el('header', {}, el('div.modes', { role: 'group', 'aria-label': 'Listing' }, choices), action('.small', openGroup, 'Open group…')),
-    !isRanking && el('form.inline', { onsubmit: filter, 'data-key': `filter ${link(keys)}` },
-      entry({ name: 'prefix', 'aria-label': 'Prefix', placeholder: 'Prefix' }),
+    el('div.buttons', {}, mayEdit(app, keys.bucket) && action('.primary', newKey, 'New key…'), refreshButton(keys.list, () => loadList())),
+    !byScore && el('form.inline', { onsubmit: filter, 'data-key': `filter ${link(keys)}` },
+      entry({ name: 'prefix', 'aria-label': 'Prefix', placeholder: 'Prefix', value: keys.prefix }),
       el('button', { type: 'submit' }, 'Filter'),
-      action('.primary', newKey, 'New key…')),
+      keys.prefix && action('', clear, 'Clear')),
     answered(keys.list, ({ keys: found, next }) => [
       el('ul', {}, found.map(item)),
       found.length === 0 && el('p.quiet', {}, keys.prefix ? `No keys start with “${keys.prefix}”.` : empty),
       next && action('', () => loadList(true), keys.list.isBusy ? 'Loading…' : `Next ${PAGE}`, { disabled: keys.list.isBusy }),
-      found.length > 0 && el('small.quiet', {}, `${several(found.length, isRanking ? 'member' : 'key')}${next ? ' so far' : ''}, ${order}`),
+      found.length > 0 && el('small.quiet', {}, `${several(found.length, byScore ? 'member' : 'key')}${next ? ' so far' : ''}`,
+        keys.prefix && ` with the prefix “${keys.prefix}”`, `, ${order}`),
     ]),
   ];
 }
@@ -478,21 +538,22 @@ function newKey() {
 
 function drawKey({ siblings, context, answered: nodes }) {
   const key = decodeKey(keys.key);
-  if (siblings.length === 0 && keys.editor === null) {
-    startEditor({ bytes: new Uint8Array(), expires: null }, context);
+  const isEditable = mayEdit(app, keys.bucket);
+  if (siblings.length === 0 && isEditable) {
+    keys.editor ??= newEditor();
   }
   const again = () => loadKey(keys.found.data);
   const common = linesOfAll(siblings);
   return [
     el('header', {}, el('h2.text', {}, nameOf(key)),
       action('', again, 'Reload', { disabled: keys.found.isBusy }),
-      siblings.length > 0 && action('.danger', () => remove(key, siblings, context), 'Delete…')),
+      siblings.length > 0 && isEditable && action('.danger', () => remove(key, siblings, context), 'Delete…')),
     siblings.length === 0 && note('pending', 'This key has no value.'),
     siblings.length > 1 && note('warning', el('b', {}, `${siblings.length} siblings`),
-      ' were written concurrently. Save a merged value to replace them all.',
+      ' were written concurrently.', isEditable && ' Save a merged value to replace them all.',
       common !== null && ' Marked lines are not in every sibling.'),
-    el('div.siblings', {}, siblings.map((sibling, number) => drawSibling(sibling, number, siblings.length, common, context))),
-    keys.editor && drawEditor(siblings.length),
+    el('div.siblings', {}, siblings.map((sibling, number) => drawSibling(sibling, number, siblings.length, common))),
+    keys.editor && drawEditor(keys.editor, siblings.length, { draw, save, close: closeEditor }),
     nodes && el('small.quiet', {}, `Read from ${nodes.join(', ')}`),
   ];
 }
@@ -510,13 +571,6 @@ function linesOfAll(siblings) {
 
 const TYPES = { counter: 'Counter', set: 'Set', map: 'Map' };
 
-const MODES = { text: 'Text', hex: 'Hex', base64: 'Base64' };
-
-function modeButtons(chosen, isPossible, choose) {
-  return el('div.modes', { role: 'group', 'aria-label': 'Show as' }, Object.entries(MODES).map(([mode, title]) =>
-    action('.small', () => choose(mode), title, { 'aria-pressed': String(mode === chosen), disabled: !isPossible(mode) })));
-}
-
 /** Eight bytes on a line, with the characters that they would be. */
 function hexDump(value) {
   const lines = [];
@@ -528,7 +582,7 @@ function hexDump(value) {
   return lines.join('\n');
 }
 
-function drawSibling({ bytes: value, type, written, expires, clock }, number, total, common, context) {
+function drawSibling({ bytes: value, type, written, expires, clock }, number, total, common) {
   const text = textOf(value);
   const mode = keys.modes[number] ?? (text === null ? 'hex' : 'text');
   const part = value.subarray(0, SHOWN_BYTES);
@@ -543,7 +597,7 @@ function drawSibling({ bytes: value, type, written, expires, clock }, number, to
     draw();
   };
   const title = total > 1 ? `Sibling ${number + 1}` : TYPES[type] ?? 'Value';
-  const edit = () => replaceEditor({ bytes: value, expires }, context);
+  const edit = () => replaceEditor({ bytes: value, expires });
   return el('article.card', { 'aria-label': title },
     el('header', {}, el('h3', {}, title, !type && el('small', {}, bytes(value.length))),
       !type && modeButtons(mode, (one) => one !== 'text' || text !== null, choose)),
@@ -552,7 +606,7 @@ function drawSibling({ bytes: value, type, written, expires, clock }, number, to
     facts('dl.facts', [['Written', `${written} UTC`], ['Expires', expires ? `${expires} UTC` : 'never'], ['Clock', clock]]),
     el('footer', {}, action('.plain', () => saveFile(value), 'Save as file'),
       // Saving the text would replace a counter, set or map with a plain value.
-      (!type || total > 1) && action('', edit, total > 1 ? 'Merge from this' : 'Edit')));
+      (!type || total > 1) && mayEdit(app, keys.bucket) && action('', edit, total > 1 ? 'Merge from this' : 'Edit')));
 }
 
 function saveFile(value) {
@@ -562,6 +616,7 @@ function saveFile(value) {
 }
 
 function remove(key, siblings, context) {
+  const { bucket, group, found } = keys;
   const what = siblings.length > 1 ? `its ${siblings.length} siblings` : `its value of ${bytes(siblings[0].bytes.length)}`;
   ask({
     title: 'Delete this key?',
@@ -572,134 +627,82 @@ function remove(key, siblings, context) {
     confirm: 'Delete',
     kind: 'danger',
     run: async () => {
-      const left = await deleteKey(keys, key, context);
+      const left = await deleteKey({ bucket, group }, key, context);
       notify(left > 0 ? 'warning' : 'ok', left > 0 ? 'Deleted the values shown. Another value was written concurrently.' : 'Deleted.');
-      keys.editor = null;
+      // The browser's Back button works while a dialog is open.
+      if (keys.found !== found) {
+        return;
+      }
+      if (!keys.editor?.isTouched) {
+        keys.editor = null;
+      }
       loadKey();
       loadList();
     },
   });
 }
 
-// The editor. Its bytes are the truth; the field shows them in one of several ways.
-
-/** The text with its line ends, if a field gives exactly these bytes back: fields know only one kind of line end. */
-function editable(value) {
-  const text = textOf(value);
-  if (text === null || /\r(?!\n)/.test(text) || (text.includes('\r') && /(^|[^\r])\n/.test(text))) {
-    return null;
-  }
-  return { text: text.replaceAll('\r\n', '\n'), end: text.includes('\r') ? '\r\n' : '\n' };
-}
-
-/** How long a value still lives, for the one that replaces it. */
-function timeLeft(expires) {
-  const seconds = expires ? Math.ceil((Date.parse(`${expires.replace(' ', 'T')}Z`) - Date.now()) / 1_000) : 0;
-  return seconds > 0 ? `${seconds}s` : '';
-}
-
-/** The context is that of the read whose values are on the screen now: what is written later stays a sibling. */
-function startEditor({ bytes: value, expires }, context) {
-  const turn = (keys.editor?.turn ?? 0) + 1;
-  keys.editor = { value, context, turn, ttl: timeLeft(expires), mode: editable(value) ? 'text' : 'hex', wrong: '', isTouched: false };
-}
-
-function replaceEditor(sibling, context) {
-  const start = () => {
-    startEditor(sibling, context);
+function replaceEditor(sibling) {
+  confirmDiscard(keys.editor, () => {
+    keys.editor = newEditor(sibling);
     drawNow();
     element('value')?.focus();
-  };
-  if (!keys.editor?.isTouched) {
-    start();
-    return;
-  }
-  ask({
-    title: 'Replace your edits?',
-    content: el('p', {}, 'The editor has unsaved changes.'),
-    confirm: 'Replace',
-    run: async () => start(),
   });
 }
 
-const WRITTEN = { text: (value) => editable(value).text, hex: hexOf, base64: base64Of };
+function closeEditor() {
+  keys.editor = null;
+  draw();
+}
 
-function drawEditor(total) {
-  const { editor } = keys;
-  const { end = '\n' } = editable(editor.value) ?? {};
-  const read = { text: (text) => bytesOf(text.replaceAll('\n', editor.end ?? end)), hex: fromHex, base64: fromBase64 };
-  const update = (changed) => {
-    Object.assign(editor, changed);
-    draw();
-  };
-  const oninput = (event) => {
-    // The first change decides: a text that loses its last line end keeps its kind.
-    editor.end ??= end;
-    const value = read[editor.mode](event.target.value);
-    update(value === null ? { wrong: `This is not valid ${editor.mode}.`, isTouched: true } : { value, wrong: '', isTouched: true });
-  };
-  const onfile = async (event) => {
-    const [file] = event.target.files;
-    if (file) {
-      const value = new Uint8Array(await file.arrayBuffer());
-      update({ value, end: undefined, mode: editable(value) ? 'text' : 'hex', turn: editor.turn + 1, wrong: '', isTouched: true });
-    }
-  };
-  const choose = (mode) => update({ mode, turn: editor.turn + 1 });
-  const onsubmit = async (event) => {
-    event.preventDefault();
-    if (editor.wrong !== '') {
-      return;
-    }
-    const ttl = event.target.elements.ttl.value.trim();
-    update({ isBusy: true, problem: '' });
-    try {
-      const siblings = await putKey(keys, decodeKey(keys.key), editor.value, { context: editor.context, ttl });
-      if (siblings > 1) {
-        notify('warning', `Stored. The key now has ${siblings} siblings because of concurrent writes.`);
-      } else {
-        notify('ok', 'Stored.');
-      }
-      keys.editor = null;
-      loadKey();
-      loadList();
-    } catch (problem) {
-      askForToken(problem);
-      update({ isBusy: false, problem: problem.sentence ?? String(problem) });
-    }
-  };
-  const cancel = () => {
+/** Replaces the values that are on the screen, with the context of their read. */
+async function save(value, expiry) {
+  const { bucket, group, editor, found: { data: { siblings, context } } } = keys;
+  const key = decodeKey(keys.key);
+  if (siblings.length === 1 && siblings[0].type) {
+    throw new Problem({ detail: `The key now holds a ${siblings[0].type}, so nothing was stored. Delete it first` });
+  }
+  try {
+    await protectRanking({ bucket, group }, key, value);
+    const total = await putKey({ bucket, group }, key, value, { context, expiry });
+    notify(total > 1 ? 'warning' : 'ok', total > 1 ? `Stored. The key now has ${total} siblings because of concurrent writes.` : 'Stored.');
+  } catch (problem) {
+    askForToken(problem);
+    throw problem.code === 'conflict' && !problem.maybeApplied
+      ? new Problem({ detail: 'The key has changed since you read it, so nothing was stored. Press Reload to see its value, and store again' })
+      : problem;
+  }
+  // The user may have gone on to another key.
+  if (keys.editor === editor) {
     keys.editor = null;
-    draw();
-  };
-  // The field that is on the page has what was typed. Only another one needs its text.
-  const isOpen = element('value')?.dataset.key === String(editor.turn);
-  const title = total > 1 ? 'Merged value' : total === 1 ? 'New value' : 'Value';
-  const field = { id: 'value', 'data-key': editor.turn, 'aria-label': title, rows: 8, spellcheck: 'false', oninput };
-  return el('form.card.editor', { onsubmit, 'aria-label': title },
-    el('header', {}, el('h3', {}, title, el('small', {}, bytes(editor.value.length))),
-      modeButtons(editor.mode, (mode) => editor.wrong === '' && (mode !== 'text' || editable(editor.value) !== null), choose)),
-    el('textarea', field, isOpen ? '' : WRITTEN[editor.mode](editor.value)),
-    editor.wrong && note('danger', editor.wrong),
-    editor.problem && note('danger', prose(editor.problem)),
-    el('div.fields', {},
-      el('label.field', {}, 'Or upload a file', el('input', { type: 'file', onchange: onfile })),
-      el('label.field', { 'data-key': `ttl ${editor.turn}` }, 'TTL (empty for no expiry)',
-        entry({ name: 'ttl', value: editor.ttl, placeholder: '12h' }))),
-    el('footer', {},
-      total > 0 && action('', cancel, 'Cancel'),
-      el('button.primary', { type: 'submit', disabled: editor.wrong !== '' || editor.isBusy },
-        total > 1 ? `Replace ${total} siblings` : 'Store')));
+    loadKey();
+    loadList();
+  }
 }
 
 // From here on the page lives.
 
-addEventListener('hashchange', () => {
+addEventListener('hashchange', ({ oldURL, newURL }) => {
+  if (keys.editor?.isTouched && !isAtOpenKey()) {
+    // A change of the hash can't be canceled. Replacing its entry would break the Back button.
+    history.pushState(null, '', oldURL);
+    confirmDiscard(keys.editor, () => {
+      keys.editor = null;
+      location.assign(newURL);
+    });
+    draw();
+    return;
+  }
   app.local = {};
   openKeys();
   tick();
   drawNow();
   scrollTo(0, 0);
+});
+addEventListener('beforeunload', (event) => {
+  if (keys.editor?.isTouched) {
+    event.preventDefault();
+  }
 });
 document.addEventListener('visibilitychange', () => {
   if (!document.hidden) {
@@ -710,6 +713,7 @@ element('skip').onclick = (event) => {
   event.preventDefault();
   element('main').focus();
 };
+forgetKeys();
 openKeys();
 tick();
 setInterval(tick, 250);

@@ -6,7 +6,7 @@ import { isOperator } from './access.js';
 import { bytes, count, duration, el } from './charts.js';
 import { filtered } from './forms.js';
 import { nameCell } from './names.js';
-import { byName, card, part, table } from './views.js';
+import { byName, card, note, part, table } from './views.js';
 
 /** @type {(title: string, kind: DiskKind) => Column<Partial<Record<`${DiskKind}_bytes`, number>>>} */
 const size = (title, kind) => [
@@ -25,6 +25,7 @@ const NODE_COLUMNS = [
   size('Logs', 'logs'),
   size('Hints', 'hints'),
   size('Journals', 'journals'),
+  size('Ballast', 'ballast'),
   size('Unused', 'unused'),
   size('Disk free', 'disk_free'),
   ['Disk wait', ({ disk_wait_ms: wait }) => (wait === undefined ? '–' : `${count(wait)} ms`), 'number'],
@@ -55,17 +56,25 @@ export const disk = {
 function draw(app, { nodes, buckets }) {
   const named = buckets.map((one) => ({ ...one, name: one.bucket }));
   const { rows, filter, omitted } = filtered(app, named);
+  const silent = nodes.filter((one) => one.error).map((one) => one.node);
+  const scope = silent.length > 0 ? `without the replicas on ${silent.join(', ')}` : 'with all replicas';
   return [
+    silent.length > 0 && note('warning', `No answer from ${silent.join(', ')}. The sizes cover only the other nodes.`),
     card(
       'By node',
       {},
-      el('p.quiet', {}, 'Logs are those of change feeds. Unused space is inside the files: free pages and reserves.'),
+      el(
+        'p.quiet',
+        {},
+        'Logs are those of change feeds. The ballast is space reserved for deletes on a full disk. ',
+        'Unused space is inside the files: free pages and reserves.',
+      ),
       table('Disk use by node', NODE_COLUMNS, byName(nodes)),
     ),
     card(
       'By bucket',
       { aside: filter },
-      el('p.quiet', {}, 'Largest first, with all replicas.'),
+      el('p.quiet', {}, `Largest first, ${scope}.`),
       rows.length > 0 && table('Disk use by bucket', BUCKET_COLUMNS, rows),
       omitted,
     ),

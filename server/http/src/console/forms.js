@@ -92,7 +92,13 @@ export function filtered(app, all) {
   const rows = all.filter(({ name }) => name.toLowerCase().includes(app.local.filter ?? '')).slice(0, ROWS_MAX);
   return {
     rows,
-    filter: entry({ type: 'search', 'aria-label': 'Filter', placeholder: 'Filter by name', oninput }),
+    filter: entry({
+      type: 'search',
+      'aria-label': 'Filter',
+      placeholder: 'Filter by name',
+      value: app.local.filter,
+      oninput,
+    }),
     omitted:
       rows.length < all.length &&
       el('p.quiet', {}, `Showing ${count(rows.length)} of ${count(all.length)}. Change the filter to see others.`),

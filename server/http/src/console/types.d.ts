@@ -79,7 +79,7 @@ export interface Slow {
 }
 
 type BucketKind = 'total' | 'data' | 'tombstones' | 'logs';
-export type DiskKind = BucketKind | 'indexes' | 'hints' | 'journals' | 'unused' | 'disk_free';
+export type DiskKind = BucketKind | 'indexes' | 'hints' | 'journals' | 'ballast' | 'unused' | 'disk_free';
 export type BucketDisk = { bucket: string; feed_ms: number } & Record<`${BucketKind}_bytes`, number>;
 export type NodeDisk = { node: string; error?: string } & Partial<Record<`${DiskKind}_bytes` | 'disk_wait_ms', number>>;
 export type Disk = { nodes: NodeDisk[]; buckets: BucketDisk[] };
@@ -198,6 +198,33 @@ export interface View {
   needs: (keyof Answers)[] | ((app: App) => (keyof Answers)[]);
   isAllowed?(app: App): boolean;
   draw(app: App): unknown;
+}
+
+/** A bucket, or one of its groups by its percent-encoded name. */
+export type Scope = { bucket: string; group?: string };
+export type Sibling = { bytes: Uint8Array; type?: string; expires: string | null };
+export type Expiry = { ttl?: string; expires_at?: string };
+export type Mode = 'text' | 'hex' | 'base64';
+
+export interface Editor {
+  /** The last valid content of the field. */
+  value: Uint8Array;
+  text: string;
+  mode: Mode;
+  lineEnd: string;
+  isValid: boolean;
+  turn: number;
+  expiry: string;
+  isExpiryTouched: boolean;
+  isTouched: boolean;
+  isBusy: boolean;
+  problem: string;
+}
+
+export interface EditorHost {
+  draw(): void;
+  save(value: Uint8Array, expiry: Expiry): Promise<void>;
+  close(): void;
 }
 
 export type Column<Row> = [title: string, draw: (row: Row) => unknown, kind?: string];

@@ -120,18 +120,19 @@ function clockWarning({ node, ahead_ms: ahead }) {
   return `The clock of ${node} is ${off} ${where} the others: values with a TTL expire too ${when} on that node. Check NTP.`;
 }
 
-function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff, upgrade, autopilot, epoch, partitions }, isOld) {
+function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff, upgrade, autopilot, epoch, partitions }, isOld, mayOperate) {
   const known = STATES[state] ?? { word: state, kind: 'warning' };
   // What was true is no answer to whether data is at risk now.
   const { word, kind } = isOld ? { word: 'Unknown', kind: 'pending' } : known;
   const changes = staged?.length > 0 && `Staged: ${several(staged.length, 'ring change')}. `;
   const joining = waiting?.length > 0 && `Waiting to join: ${waiting.join(', ')}. `;
+  const operatorLink = (href, text) => mayOperate && el('a', { href }, text);
   const lines = [
-    changes && ['pending', changes, joining, el('a', { href: '#changes' }, 'Review the plan')],
-    moving > 0 && ['moving', `Moving: up to ${several(moving, 'partition')} per node. `, el('a', { href: '#ring' }, 'View transfers')],
+    changes && ['pending', changes, joining, operatorLink('#changes', 'Review the plan')],
+    moving > 0 && ['moving', `Moving: up to ${several(moving, 'partition')} per node. `, operatorLink('#ring', 'View transfers')],
     upgrade && upgrade.state !== 'complete' && ['pending', 'Upgrade: ', prose(sentence(upgrade.says)), ' ', el('a', { href: '#versions' }, 'View versions')],
     ['waiting', 'blocked'].includes(autopilot?.state)
-      && ['pending', 'Autopilot: ', prose(sentence(autopilot.message)), ' ', el('a', { href: '#autopilot' }, 'View the autopilot')],
+      && ['pending', 'Autopilot: ', prose(sentence(autopilot.message)), ' ', operatorLink('#autopilot', 'View the autopilot')],
     ...(clocksOff ?? []).map((one) => ['warning', clockWarning(one)]),
   ].filter(Boolean);
   return el(`section.state.${kind}`, {},
@@ -158,12 +159,14 @@ function tiles({ feeds }) {
   const hints = sum(answering, (node) => sum(node.peers, (peer) => peer.hints));
   const rate = now ? perSecond(operations(now)) : '–';
   const records = several(sum(answering, (node) => node.keys), 'record');
+  const total = feeds.status.data.nodes.length;
+  const stored = answering.length < total ? `on ${answering.length} of ${total} nodes` : 'including replicas';
   const tile = (title, value, detail, ...more) =>
     el('div.tile', {}, el('h2', {}, title), el('p.value', {}, value), el('p.detail', {}, detail), more);
   return el('section.tiles', { 'aria-label': 'Key metrics' },
     tile('Operations', rate, `from clients, ${scope}`, load && sparkline(load.points, operations, [load.from_ms, load.to_ms])),
     tile('Latency, p99', `${time(reads.p99)} / ${time(writes.p99)}`, `reads / writes, ${scope}`),
-    tile('Stored', bytes(sum(answering, (node) => node.disk_bytes)), `${records}, including replicas`),
+    tile('Stored', bytes(sum(answering, (node) => node.disk_bytes)), `${records}, ${stored}`),
     tile('Hints', count(hints), hints > 0 ? 'writes held for unreachable nodes' : 'no writes awaiting handoff'));
 }
 
@@ -235,7 +238,7 @@ function overview(app) {
   return part(app.feeds.status, ({ summary, nodes }) => {
     const warnings = warningsOf(nodes);
     return [
-      stateCard(summary, app.silence !== null),
+      stateCard(summary, app.silence !== null, isOperator(app)),
       tiles(app),
       card('Nodes', {}, nodesTable(app)),
       warnings.length > 0 && card('Warnings', {}, el('ul.warnings', {}, warnings.map(([kind, who, text]) =>
@@ -361,13 +364,21 @@ function stageForm(app) {
   const [, help, fields] = KINDS[kind];
   const members = (feeds.ring.data?.nodes ?? []).filter((node) => node.state !== 'gone').map((node) => node.name);
   const waiting = feeds.status.data?.summary.waiting ?? [];
-  const choose = (names) => el('select', { required: true }, names.map((name) => el('option', { value: name }, name)));
+  const choose = (names, chosen, onchange) =>
+    el('select', { required: true, onchange }, names.map((name) => el('option', { value: name, selected: name === chosen }, name)));
+  const chosen = [...members, ...waiting].includes(local.node) ? local.node : members[0];
+  const current = [...(feeds.ring.data?.nodes ?? []), ...(feeds.plan.data?.plan?.nodes ?? [])]
+    .find((node) => node.name === chosen && node.state !== 'gone');
+  const onnode = (event) => {
+    local.node = event.target.value;
+    app.draw();
+  };
   const controls = {
-    node: ['Node', choose([...members, ...waiting])],
+    node: ['Node', choose([...members, ...waiting], chosen, onnode)],
     old: ['Lost node', choose(members)],
     new: ['Joining node', choose(waiting)],
-    weight: ['Weight', el('input', { type: 'number', min: 1, max: 4_294_967_295, value: 100, required: true })],
-    zone: ['Zone', entry({ required: true, maxlength: 64 })],
+    weight: ['Weight', el('input', { type: 'number', min: 1, max: 4_294_967_295, value: current?.weight, required: true })],
+    zone: ['Zone', entry({ required: true, maxlength: 64, value: current?.zone })],
     count: ['Owners', el('input', { type: 'number', min: 1, max: 7, value: feeds.ring.data?.replicas ?? 3, required: true })],
   };
   const onsubmit = async (event) => {
@@ -377,7 +388,13 @@ function stageForm(app) {
       const { value, type } = event.target.elements[field];
       change[field] = type === 'number' ? Number(value) : value;
     }
-    await app.act('plan', () => send('POST', '/v1/ring/changes', change), 'Staged. No data moves until you commit.');
+    const stage = async () => {
+      const staged = await send('POST', '/v1/ring/changes', change);
+      // New fields follow the chosen node again, which those that were typed in do not.
+      local.staged = (local.staged ?? 0) + 1;
+      return staged;
+    };
+    await app.act('plan', stage, 'Staged. No data moves until you commit.');
   };
   const onchange = (event) => {
     local.kind = event.target.value;
@@ -390,7 +407,7 @@ function stageForm(app) {
     fields.map((field) => {
       const [title, control] = controls[field];
       control.name = field;
-      return el('label.field', { 'data-key': field }, title, control);
+      return el('label.field', { 'data-key': `${field} ${local.staged}` }, title, control);
     }),
     el('button.primary', { type: 'submit' }, 'Stage')));
 }
@@ -555,7 +572,8 @@ function taskCell({ tasks = [] }, name) {
   const last = task.last_ms_ago === null ? 'never ran' : `${duration(task.last_ms_ago / 1_000)} ago`;
   return [
     isRunning ? badge('moving', task.total > 0 ? `${count(task.done)} of ${count(task.total)}` : 'running') : last,
-    el('small', {}, `${count(task.repaired)} repaired${task.failed > 0 ? `, ${count(task.failed)} failed` : ''}`),
+    task.failed > 0 && el('small', {}, badge('warning', `${count(task.failed)} failed`)),
+    el('small', {}, `${count(task.repaired)} repaired in total`),
   ];
 }
 
@@ -577,7 +595,8 @@ function repairs(app) {
     return [
       card('Repairs', { aside: form },
         el('p.quiet', {}, 'All repairs run automatically. Sync (anti-entropy) compares Merkle trees, hinted handoff delivers writes ',
-          'held for other nodes, scrub verifies every record on disk, and rebuild restores unreadable records.'),
+          'held for other nodes, scrub verifies every record on disk, and rebuild restores unreadable records. ',
+          'Failures are those of the latest run.'),
         table('Repairs by node', [
           ['Node', (node) => [el('b', {}, node.node), node.error && el('small', {}, node.error)], 'name'],
           ...columns,

@@ -1,0 +1,181 @@
+/** The editor of a value. Its bytes are the truth, and the field shows them as text, hex or base64. */
+
+/** @import { Editor, EditorHost, Mode, Sibling } from './types.js' */
+
+import { Problem, base64Of, bytesOf, fromBase64, fromHex, hexOf, textOf } from './api.js';
+import { action, bytes, el, entry, prose } from './charts.js';
+import { expiryText, parseExpiry } from './expiry.js';
+import { dialog } from './forms.js';
+import { note } from './views.js';
+
+const MODES = /** @type {const} */ ([
+  ['text', 'Text'],
+  ['hex', 'Hex'],
+  ['base64', 'Base64'],
+]);
+
+/** Numbers the contents that the page puts into the field. Each gets a new element, which drops what was typed. */
+let turns = 0;
+
+/**
+ * @param {Sibling} [sibling] The value to start from.
+ * @returns {Editor}
+ */
+export function newEditor(sibling) {
+  const expiry = expiryText(sibling?.expires ?? null);
+  const state = { expiry, isExpiryTouched: false, isTouched: false, isBusy: false, problem: '' };
+  return { ...contents(sibling?.bytes ?? new Uint8Array()), ...state };
+}
+
+/**
+ * The editor after its key was read again. What the user has changed stays, and the rest follows the key's value.
+ * @param {Editor} editor
+ * @param {Sibling[]} siblings
+ * @returns {Editor}
+ */
+export function reloaded(editor, siblings) {
+  const [only] = siblings;
+  editor.problem = '';
+  if (only === undefined || siblings.length > 1 || only.type) {
+    return editor;
+  }
+  if (!editor.isTouched) {
+    return newEditor(only);
+  }
+  return Object.assign(editor, !editor.isExpiryTouched && { expiry: expiryText(only.expires) });
+}
+
+/**
+ * Calls `proceed` at once if nothing would be lost, and otherwise if the user agrees.
+ * @param {Editor | null} editor
+ * @param {() => void} proceed
+ */
+export function confirmDiscard(editor, proceed) {
+  if (!editor?.isTouched) {
+    proceed();
+    return;
+  }
+  const content = el('p', {}, 'The editor has unsaved changes.');
+  dialog({ title: 'Discard your edits?', content, confirm: 'Discard', kind: 'danger' }, async () => proceed());
+}
+
+/**
+ * @param {Mode} chosen
+ * @param {(mode: Mode) => boolean} isPossible
+ * @param {(mode: Mode) => void} choose
+ */
+export function modeButtons(chosen, isPossible, choose) {
+  const buttons = MODES.map(([mode, title]) =>
+    action('.small', () => choose(mode), title, {
+      'aria-pressed': String(mode === chosen),
+      disabled: !isPossible(mode),
+    }),
+  );
+  return el('div.modes', { role: 'group', 'aria-label': 'Show as' }, buttons);
+}
+
+/**
+ * @param {Editor} editor
+ * @param {number} total The number of values that saving replaces.
+ * @param {EditorHost} host
+ */
+export function drawEditor(editor, total, host) {
+  /** @param {Partial<Editor>} changed */
+  const update = (changed) => {
+    Object.assign(editor, changed);
+    host.draw();
+  };
+  /** @param {{ target: HTMLTextAreaElement }} event */
+  const oninput = ({ target: { value: text } }) => {
+    const value = parse(editor, text);
+    update({ text, value: value ?? editor.value, isValid: value !== null, isTouched: true });
+  };
+  /** @param {{ target: HTMLInputElement }} event */
+  const onexpiry = ({ target }) => update({ expiry: target.value, isExpiryTouched: true, isTouched: true });
+  /** @param {{ target: HTMLInputElement }} event */
+  const onfile = async ({ target }) => {
+    const file = target.files?.[0];
+    if (file) {
+      update({ ...contents(new Uint8Array(await file.arrayBuffer())), isTouched: true });
+    }
+  };
+  /** @param {SubmitEvent} event */
+  const onsubmit = async (event) => {
+    event.preventDefault();
+    if (!editor.isValid || editor.isBusy) {
+      return;
+    }
+    update({ isBusy: true, problem: '' });
+    try {
+      await host.save(editor.value, parseExpiry(editor.expiry));
+    } catch (problem) {
+      update({ isBusy: false, problem: problem instanceof Problem ? problem.sentence : String(problem) });
+    }
+  };
+  const title = ['Value', 'New value'][total] ?? 'Merged value';
+  const modes = modeButtons(
+    editor.mode,
+    (mode) => editor.isValid && (mode !== 'text' || editable(editor.value) !== null),
+    (mode) => update(contents(editor.value, mode)),
+  );
+  const field = { id: 'value', 'data-key': editor.turn, 'aria-label': title, rows: 8, spellcheck: 'false' };
+  // The field that is on the page has its text already, which may be large.
+  const isOpen = document.getElementById('value')?.dataset.key === String(editor.turn);
+  const expiry = { name: 'ttl', value: editor.expiry, placeholder: '12h', readonly: editor.isBusy, oninput: onexpiry };
+  const submit = { type: 'submit', disabled: !editor.isValid || editor.isBusy };
+  return el(
+    'form.card.editor',
+    { onsubmit, 'aria-label': title },
+    el('header', {}, el('h3', {}, title, el('small', {}, bytes(editor.value.length))), modes),
+    el('textarea', { ...field, readonly: editor.isBusy, oninput }, isOpen ? '' : editor.text),
+    !editor.isValid && note('danger', `This is not valid ${editor.mode}.`),
+    editor.problem && note('danger', prose(editor.problem)),
+    el(
+      'div.fields',
+      { 'data-key': `fields ${editor.turn}` },
+      el('label.field', {}, 'Or upload a file', el('input', { type: 'file', onchange: onfile })),
+      el('label.field', {}, 'TTL or expiry time (empty for no expiry)', entry(expiry)),
+    ),
+    el(
+      'footer',
+      { 'data-key': 'buttons' },
+      total > 0 && action('', () => confirmDiscard(editor, host.close), 'Cancel'),
+      el('button.primary', submit, total > 1 ? `Replace ${total} siblings` : 'Store'),
+    ),
+  );
+}
+
+/**
+ * How the field shows these bytes.
+ * @param {Uint8Array} value
+ * @param {Mode} [wanted]
+ */
+function contents(value, wanted) {
+  const lines = editable(value);
+  /** @type {Mode} */
+  const mode = wanted ?? (lines ? 'text' : 'hex');
+  const text = mode === 'text' ? (lines?.text ?? '') : { hex: hexOf, base64: base64Of }[mode](value);
+  turns += 1;
+  return { value, mode, text, lineEnd: lines?.end ?? '\n', isValid: true, turn: turns };
+}
+
+/**
+ * The bytes of what was typed, or null if it is not valid in the editor's mode.
+ * @param {Editor} editor
+ * @param {string} text
+ * @returns {Uint8Array | null}
+ */
+const parse = ({ mode, lineEnd }, text) =>
+  mode === 'text' ? bytesOf(text.replaceAll('\n', lineEnd)) : { hex: fromHex, base64: fromBase64 }[mode](text);
+
+/**
+ * The text and its line ends, if a field gives exactly these bytes back: fields know only one kind of line end.
+ * @param {Uint8Array} value
+ */
+function editable(value) {
+  const text = textOf(value);
+  if (text === null || /\r(?!\n)/.test(text) || (text.includes('\r') && /(^|[^\r])\n/.test(text))) {
+    return null;
+  }
+  return { text: text.replaceAll('\r\n', '\n'), end: text.includes('\r') ? '\r\n' : '\n' };
+}
