@@ -24,8 +24,10 @@ def hide_values(ring: Region, name: str) -> None:
     for keys in (bucket, bucket.group("g")):
         context = keys.put("deleted", "first").context
         keys.put_many(dict.fromkeys(KEYS, "hidden"))
+        for key in ("deleted", "expired"):
+            keys.put(key, "old", context=Context.EMPTY, expires_at=datetime(2020, 1, 1, tzinfo=UTC))
+        # A delete hides a value that it has not read only if that value has lost already.
         keys.delete("deleted", context=context)
-        keys.put("expired", "old", context=Context.EMPTY, expires_at=datetime(2020, 1, 1, tzinfo=UTC))
         keys.put("overwritten", "winner", context=Context.EMPTY)
     assert values(ring, name) == [b"winner"] * 2
 

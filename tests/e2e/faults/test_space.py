@@ -4,6 +4,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 from cluster import slow_disk
@@ -229,6 +230,8 @@ def test_hidden_values_and_concurrently_emptied_sets_are_reaped(world: Regions) 
     for bucket in (eu.db, eu.db.bucket("lww")):
         context = bucket.put("deleted", "first").context
         bucket.put_many({"deleted": "concurrent", "expired": "concurrent"})
+        # A delete hides a value that it has not read only if that value has lost already.
+        bucket.put("deleted", "winner", context=Context.EMPTY, expires_at=datetime(2020, 1, 1, tzinfo=UTC))
         bucket.delete("deleted", context=context)
         bucket.put("expired", "winner", context=Context.EMPTY, ttl=1)
     eu.db.set("emptied").add("a", "b", level="each_quorum")
