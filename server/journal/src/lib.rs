@@ -69,6 +69,8 @@ pub struct Journal<D: Disk = Folder> {
     /// Everything before this position is durable.
     flushed: u64,
     end: u64,
+    /// Where the last record begins; `None` if the journal has read and written none.
+    last: Option<u64>,
     /// Whether there is an end marker at `end`.
     is_end_marked: bool,
     /// Whether the last segment was just filled with zeros, so that its pages are cached.
@@ -114,16 +116,20 @@ impl<D: Disk> Journal<D> {
         disk: D,
         settings: &Settings,
         from: Position,
-        visit: impl FnMut(Position, &[u8]),
+        mut visit: impl FnMut(Position, &[u8]),
     ) -> Result<Self, JournalError> {
         settings.check()?;
         if !from.0.is_multiple_of(ALIGNMENT) {
             return Err(JournalError::Settings("the replay position did not come from a journal"));
         }
         let (mut segments, released) = Segments::open(disk, settings, from.0)?;
-        let end = replay::replay(&segments, Seed::new(&settings.identity), from.0, visit)?;
+        let mut last = None;
+        let end = replay::replay(&segments, Seed::new(&settings.identity), from.0, |end: Position, record: &[u8]| {
+            last = Some(end.0 - stored_bytes(record.len()));
+            visit(end, record);
+        })?;
         released.into_iter().rev().try_for_each(|number| segments.adopt(number))?;
-        Ok(Self { released: from.0, is_end_marked: end.is_marked, ..Self::new(segments, settings, end.position) })
+        Ok(Self { released: from.0, last, is_end_marked: end.is_marked, ..Self::new(segments, settings, end.position) })
     }
 
     fn new(segments: Segments<D>, settings: &Settings, end: u64) -> Self {
@@ -135,6 +141,7 @@ impl<D: Disk> Journal<D> {
             released: end,
             flushed: end,
             end,
+            last: None,
             is_end_marked: false,
             is_segment_new: false,
             stopped: None,
@@ -218,7 +225,7 @@ impl<D: Disk> Journal<D> {
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);
         written.map_err(|error| self.stop(JournalError::unsure("write records")(error)))?;
-        self.end = end;
+        (self.last, self.end) = (Some(self.end), end);
         Ok(Position(end))
     }
 
@@ -231,15 +238,23 @@ impl<D: Disk> Journal<D> {
         Ok(Position(self.end))
     }
 
-    /// Fails if the next open would not find the segment in which the next record begins. Appending does not notice
-    /// that. It is cheap enough to precede every append.
+    /// Fails if the next open would not find the segment in which the next record begins, or the record before it.
+    /// Appending does not notice that. It is cheap enough to precede every append.
     pub fn check_current_file(&self) -> Result<(), JournalError> {
-        self.segments.check_file(self.end).map_err(JournalError::lost)
+        self.segments.check_file(self.end).and_then(|()| self.check_last_record()).map_err(JournalError::lost)
     }
 
     /// Like [`Journal::check_current_file`], for all segments. Also fails if one was truncated.
     pub fn check_files(&self) -> Result<(), JournalError> {
-        self.segments.check_files().map_err(JournalError::lost)
+        self.segments.check_files().and_then(|()| self.check_last_record()).map_err(JournalError::lost)
+    }
+
+    /// An older copy that was written over a segment keeps the inode, but lacks the last record.
+    fn check_last_record(&self) -> Result<(), FileError> {
+        let Some(position) = self.last.filter(|last| *last >= self.segments.start()) else { return Ok(()) };
+        let mut head = NO_HEAD;
+        self.segments.read(position, &mut head)?;
+        self.seed.decode(position, &head).map(drop).ok_or_else(|| self.segments.overwritten(position))
     }
 
     /// Lets the journal overwrite the records before a position. Whoever opens it must name this position or a later one

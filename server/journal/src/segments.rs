@@ -197,6 +197,12 @@ impl<D: Disk> Segments<D> {
         })
     }
 
+    /// The error for a file that no longer has the record at a position.
+    pub(super) fn overwritten(&self, position: u64) -> FileError {
+        let (number, _) = self.locate(position);
+        FileError { path: self.disk.path(&name(number)), source: io::Error::other("it was overwritten") }
+    }
+
     /// The error for a record whose file and offset are those of a position.
     pub(super) fn damaged(&self, position: u64) -> JournalError {
         let (number, offset) = self.locate(position);

@@ -55,6 +55,28 @@ def test_an_idle_node_notices_and_the_other_two_take_all_writes() -> None:
             ring.db.put("key", "value", level="all", timeout=1)
 
 
+@pytest.mark.parametrize("files", ["*/journal/*", "*/data.mdb"])
+def test_an_older_copy_that_is_written_over_the_files_is_noticed(files: str) -> None:
+    with Regions() as world:
+        ring = world.start("eu")
+        node = ring.nodes[0]
+        ring.db.put("first", "value")
+        copies = {path: path.read_bytes() for path in (node.data / "data").glob(files)}
+        assert copies
+        ring.db.put("second", "value")
+        # A clean stop writes the journal's records to the data file.
+        node.stop()
+        node.start()
+        node.wait()
+        ring.db.put("third", "value")
+        for path in filter(Path.exists, copies):
+            with path.open("r+b") as file:
+                file.write(copies[path])
+        with pytest.raises(QuorateError, match=CAUSE):
+            ring.db.put("after", "value", timeout=1)
+        assert not is_ready(node)
+
+
 def test_an_unmounted_journal_is_noticed(tmp_path: Path) -> None:
     with Regions() as world:
         ring = world.start("eu")

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -26,6 +26,8 @@ pub(crate) struct FileState {
     /// The B-tree roots of the last commit. They are read once, right after the commit.
     pub(super) roots: RwLock<Option<Arc<Roots>>>,
     pub(super) seal: Mutex<Option<Seal>>,
+    /// The ID of the last transaction that this process has found or committed.
+    pub(super) last_commit: AtomicU64,
     /// Whether a compacted copy has taken the file's place. Open snapshots may still read the file.
     pub(crate) is_replaced: AtomicBool,
     /// Whether the file is a copy that is being filled, mostly in key order. No client waits for its transactions.

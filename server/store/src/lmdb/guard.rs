@@ -3,7 +3,10 @@
 //! rebalance them, and LMDB's own structures (the headers, the table of tables and the usable part of the free list),
 //! which must be as the last commit left them.
 
-use std::{ops::ControlFlow, sync::PoisonError};
+use std::{
+    ops::ControlFlow,
+    sync::{PoisonError, atomic::Ordering},
+};
 
 use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -104,6 +107,7 @@ pub(crate) fn check_before_write<'t, 'c, T: Journalled>(
 impl CheckedWrite<'_> {
     /// Remembers LMDB's own data after the commit. If they can't be read, the next check fails as well.
     pub(crate) fn committed<T: Journalled>(self, tables: &T) {
+        note_commit(tables);
         let mut seal = tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner);
         *seal = seal.take().and_then(|Seal { mut free, .. }| {
             let after = Pages::mapped(tables).ok()?;
@@ -115,8 +119,20 @@ impl CheckedWrite<'_> {
 
 /// Remembers LMDB's own data after opening. If they can't be read, the next check fails as well.
 pub(crate) fn seal<T: Journalled>(tables: &T) {
+    note_commit(tables);
     let sealed = Pages::mapped(tables).ok().and_then(|pages| read_seal(&pages).ok());
     *tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner) = sealed;
+}
+
+/// Whether the file has gone back to an earlier transaction, because an older copy was written over it.
+pub(crate) fn is_overwritten<T: Journalled>(tables: &T) -> bool {
+    // Read first, because a checkpoint may commit meanwhile.
+    let last_commit = tables.mapping().state.last_commit.load(Ordering::Acquire);
+    (tables.env().info().last_txn_id as u64) < last_commit
+}
+
+fn note_commit<T: Journalled>(tables: &T) {
+    tables.mapping().state.last_commit.fetch_max(tables.env().info().last_txn_id as u64, Ordering::Release);
 }
 
 fn read_seal(pages: &Pages<'_>) -> Result<Seal> {

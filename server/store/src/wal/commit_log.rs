@@ -356,6 +356,9 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         if let Err(cause) = check_in_place(path, tables.file()) {
             return health.lost(&self.part, &error::lost(path, &cause));
         }
+        if guard::is_overwritten(&*tables) {
+            return health.lost(&self.part, &error::lost(path, &"an older copy was written over it"));
+        }
         let checked = if self.checked_at.elapsed() < FILE_CHECK_INTERVAL {
             self.journal.check_current_file()
         } else {
