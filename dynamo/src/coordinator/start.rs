@@ -341,7 +341,9 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     let may_miss_conflict = write.fencing.condition.is_some()
         && (shared.may_have_missed_writes(state) || state.route.view.lo < state.route.view.hi);
-    if (lacks_history || needs_fence || may_miss_conflict || write.basis == MintBasis::Local)
+    // Under `lww`, a delete spares a newer value only if its replica has that value.
+    let may_hide_value = write.rule == ConflictRule::LastWriterWins && write.content == Content::Tombstone;
+    if (lacks_history || needs_fence || may_miss_conflict || may_hide_value || write.basis == MintBasis::Local)
         && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))
         && let Some(catching_up) = CatchUpStage::begin(&write, state, shared)?
     {
