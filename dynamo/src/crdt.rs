@@ -24,6 +24,8 @@ use crate::{
 mod attempts;
 pub mod codec;
 mod expiry;
+mod fallback_puts;
+mod lanes;
 mod overwrite;
 pub mod retention;
 pub mod siblings;
@@ -198,6 +200,10 @@ impl State {
     /// The highest counter that it has seen of a replica's writer.
     pub fn highest(&self, id: u64) -> u64 {
         self.seen.iter().filter(|(writer, _)| writer.id == id).map(|(_, seq)| *seq).max().unwrap_or(0)
+    }
+
+    fn has_seen(&self, dot: Dot) -> bool {
+        self.seen.get(&dot.writer).is_some_and(|seq| *seq >= dot.seq)
     }
 
     /// Whether both descend from one update, and so belong to the same lifetime of their key.

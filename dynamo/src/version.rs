@@ -53,6 +53,10 @@ pub const SPENT_RECENT_MAX: usize = 64;
 /// clock.
 pub const EXPIRES_EMPTIED: u64 = 1;
 
+/// The expiry of a counter, set or map whose inherited TTL was removed by a merge. It means never, but unlike 0 it wins
+/// over the version's other copies in every release.
+pub const EXPIRES_LIFTED: u64 = u64::MAX;
+
 /// The first bytes of a counter, set or map; the last one is the format. They are not UTF-8, nor the start of a common
 /// file format.
 pub const STATE_MAGICS: [[u8; 8]; 2] = [*b"\xffQCRDT\x00\x01", *b"\xffQCRDT\x00\x02"];

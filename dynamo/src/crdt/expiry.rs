@@ -4,12 +4,16 @@
 //! The later expiry wins, unless it is outdated: a replica that has missed a change of the TTL still writes the old
 //! expiry, or none, into its versions. So a state records when its expiry was set, and when it was last shortened.
 //! The records are marks of reserved lanes, which every release can store and join.
+//!
+//! A replica that has missed the end of a key writes the old expiry too. If its update has no TTL of its own, merging
+//! lifts that expiry, because the update belongs to a new incarnation ([`Object::lift_ended_ttls`]).
 
-use super::{Dot, Mark, State, retention::TTL_LANES, update::Attempt};
+use alloc::vec::Vec;
+
+use super::{Mark, State, retention::TTL_LANES, update::Attempt};
 use crate::{
     bug::{self, Bug},
-    ident::OpId,
-    version::Version,
+    version::{EXPIRES_LIFTED, Object, Version},
 };
 
 /// Its mark has the state's [`Expiry`]: the end as its sequence, or 0 if no TTL was set, and the clock as its tick.
@@ -20,6 +24,9 @@ const SHORTENED_LANE: u64 = TTL_LANES[1];
 
 /// Its mark has the [`Lifetime::ending`] of the latest earlier incarnation whose TTL was shortened.
 const ENDED_LANE: u64 = TTL_LANES[2];
+
+/// Its marks have the dots of the latest updates that set the TTL.
+const SETTER_LANE: u64 = TTL_LANES[3];
 
 const NEVER: u64 = u64::MAX;
 
@@ -79,7 +86,10 @@ impl Lifetime {
         };
         let is_recorded = state.lane(SET_LANE).next().is_some();
         let recorded = state.lane(SET_LANE).map(decode).chain((!is_recorded).then_some(Expiry::unset(0)));
-        let expiry = recorded.filter(|it| it.end == own.end && version.op_id.is_none()).max().unwrap_or(own);
+        let expiry = match version.expires {
+            EXPIRES_LIFTED => Expiry::unset(recorded.map(|it| it.clock).max().unwrap_or(0)),
+            _ => recorded.filter(|it| it.end == own.end && version.op_id.is_none()).max().unwrap_or(own),
+        };
         let shortened = state.lane(SHORTENED_LANE).map(|mark| mark.tick).max().unwrap_or(0);
         Self { expiry, shortened, is_recorded }
     }
@@ -111,7 +121,42 @@ impl Lifetime {
     }
 }
 
+impl Object {
+    /// Removes each expiry that a version has only inherited from an incarnation that had already ended: a concurrent
+    /// version has seen that TTL, and was deleted or had expired when this one was written.
+    pub(crate) fn lift_ended_ttls(&mut self) {
+        let is_lifted = |version: &&Version| self.has_ended_ttl(version);
+        let lifted: Vec<_> = self.versions.iter().filter(is_lifted).map(|version| version.dot).collect();
+        for version in self.versions.iter_mut().filter(|version| lifted.contains(&version.dot)) {
+            version.expires = EXPIRES_LIFTED;
+        }
+    }
+
+    fn has_ended_ttl(&self, version: &Version) -> bool {
+        let decode = |version: &Version| version.content.bytes().and_then(State::decode);
+        let mut ended = self.versions.iter().filter(|it| it.is_state() && it.is_expired(version.clock)).peekable();
+        if !(version.clock.saturating_add(1)..EXPIRES_LIFTED).contains(&version.expires) || ended.peek().is_none() {
+            return false;
+        }
+        let Some(state) = decode(version) else { return false };
+        let lifetime = Lifetime::of(version, &state);
+        ended.any(|other| {
+            let Some(theirs) = decode(other) else { return false };
+            let has_ended = match other.is_emptied() {
+                true => theirs.deleted_at().is_some_and(|at| lifetime.expiry.clock < at && at <= version.clock),
+                false => Lifetime::of(other, &theirs).overrides(&lifetime),
+            };
+            has_ended && state.lane(SETTER_LANE).all(|mark| theirs.has_seen(mark.dot))
+        })
+    }
+}
+
 impl State {
+    /// When an empty state lost its TTL. Removing the last entry is no delete, and keeps the record of the TTL.
+    fn deleted_at(&self) -> Option<u64> {
+        self.lane(SET_LANE).filter(|mark| mark.operation.sequence == 0).map(|mark| mark.tick).max()
+    }
+
     /// The [`Lifetime::ending`]s that it remembers.
     pub(super) fn endings(&self) -> impl Iterator<Item = Lifetime> {
         self.lane(ENDED_LANE).map(|mark| Lifetime::ended(mark.operation.sequence, mark.tick))
@@ -126,12 +171,14 @@ impl State {
         expiry: Expiry,
         endings: &[Lifetime],
     ) {
-        let mut dots = self.seen.iter().map(|(&writer, &seq)| Dot { writer, seq });
-        let Some(dot) = dots.rfind(|dot| (dot.writer.id, dot.seq) == (attempt.dot.actor.0, attempt.dot.seq)) else {
-            return;
-        };
+        let Some(dot) = self.dot_of(attempt) else { return };
         if expiry != Expiry::unset(0) {
             self.replace_lane(SET_LANE, dot, expiry.sequence(), expiry.clock);
+        }
+        if !expiry.is_set {
+            self.clear_lane(SETTER_LANE);
+        } else if before != Some(expiry) {
+            self.replace_lane(SETTER_LANE, dot, 0, 0);
         }
         if before.is_some_and(|before| expiry.end < before.end) {
             self.replace_lane(SHORTENED_LANE, dot, 0, expiry.clock);
@@ -139,16 +186,5 @@ impl State {
         if let Some(ending) = endings.iter().max_by_key(|it| (it.shortened, it.expiry)) {
             self.replace_lane(ENDED_LANE, dot, ending.expiry.end, ending.shortened);
         }
-    }
-
-    fn lane(&self, lane: u64) -> impl Iterator<Item = &Mark> {
-        let marks = &self.marks[self.marks.partition_point(|mark| mark.operation.client < lane)..];
-        marks.iter().take_while(move |mark| mark.operation.client == lane)
-    }
-
-    fn replace_lane(&mut self, lane: u64, dot: Dot, sequence: u64, tick: u64) {
-        self.marks.retain(|mark| mark.operation.client != lane);
-        let at = self.marks.partition_point(|mark| mark.operation.client < lane);
-        self.marks.insert(at, Mark { operation: OpId { client: lane, sequence }, dot, tick });
     }
 }

@@ -46,8 +46,15 @@ pub(super) const OTHER_REGION_WINDOW_MS: u64 = 86_400_000;
 const WATERMARK_LANE: u64 = u64::from_be_bytes(*b"\0forgot\0");
 
 /// The reserved lanes that record the history of the TTL.
-pub(super) const TTL_LANES: [u64; 3] =
-    [u64::from_be_bytes(*b"\0ttlset\0"), u64::from_be_bytes(*b"\0ttlcut\0"), u64::from_be_bytes(*b"\0ttlend\0")];
+pub(super) const TTL_LANES: [u64; 4] = [
+    u64::from_be_bytes(*b"\0ttlset\0"),
+    u64::from_be_bytes(*b"\0ttlcut\0"),
+    u64::from_be_bytes(*b"\0ttlend\0"),
+    u64::from_be_bytes(*b"\0ttldot\0"),
+];
+
+/// The reserved lane that records a put by a fallback ([`super::fallback_puts`]).
+pub(super) const FALLBACK_PUT_LANE: u64 = u64::from_be_bytes(*b"\0hinted\0");
 
 /// The space for the notes (deduplication entries) of retries. Those of idempotency keys get the same amount again.
 /// Only bulk updates fill it.
@@ -453,7 +460,8 @@ impl State {
     /// The marks of each client's lane.
     fn lanes(&self) -> impl Iterator<Item = &[Mark]> {
         let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
-        let is_reserved = |lane: u64| [WATERMARK_LANE, OFFSET_LANE].contains(&lane) || TTL_LANES.contains(&lane);
+        let is_reserved =
+            |lane: u64| [WATERMARK_LANE, OFFSET_LANE, FALLBACK_PUT_LANE].contains(&lane) || TTL_LANES.contains(&lane);
         lanes.filter(move |lane| !is_reserved(lane[0].operation.client))
     }
 

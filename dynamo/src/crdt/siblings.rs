@@ -27,7 +27,7 @@ use crate::{
     ident::OpId,
     layout::ConflictRule,
     operation::{Failure, Sibling, value_hash},
-    version::{Actor, Content, Dot, EXPIRES_EMPTIED, Object, Version},
+    version::{Actor, Content, Dot, EXPIRES_EMPTIED, EXPIRES_LIFTED, Object, Version},
 };
 
 /// The maximum number of versions of earlier incarnations that an update keeps: one for each owner that may have
@@ -90,7 +90,8 @@ impl Object {
         let shown = self.present(rule, now);
         // Counted first, so that the list is allocated once: nearly always there is one value.
         let mut siblings = Vec::with_capacity(shown.clone().count());
-        let is_joined = self.versions.len() > 1 && shown.clone().any(Version::is_state);
+        let needs_join = |version: &Version| self.versions.len() > 1 || version.expires == EXPIRES_LIFTED;
+        let is_joined = shown.clone().any(|version| needs_join(version) && version.is_state());
         if is_joined {
             siblings.extend(JoinedState::of(self, now).sibling());
         }
@@ -175,6 +176,14 @@ impl JoinedState {
                 Some(state) => parts.push(Part::new(version, state)),
             }
         }
+        for at in 0..parts.len() {
+            let Part { state, version, .. } = &parts[at];
+            let names = parts.iter().flat_map(|other| other.state.fields_put_over(state, version.clock));
+            let changes: Vec<Change> = names.map(Change::Remove).collect();
+            if !changes.is_empty() {
+                parts[at].remove(&Update { kind: Kind::Map, changes });
+            }
+        }
         joined.endings = parts.iter().flat_map(|part| part.state.endings()).collect();
         let with_content = parts.iter().filter(|part| !part.version.is_emptied());
         let lifetimes: Vec<Lifetime> = with_content.map(|part| part.lifetime).chain(joined.endings.clone()).collect();
@@ -192,7 +201,8 @@ impl JoinedState {
         while let Some(at) = joined.expired.iter().position(|part| joined.continues(part)) {
             let mut part = joined.expired.remove(at);
             if ended.contains(&part.version.dot) {
-                part.clear();
+                let kind = part.state.kind().unwrap_or(Kind::Set);
+                part.remove(&Update { kind, changes: Vec::from([Change::Clear]) });
             }
             joined.add(part, false);
         }
@@ -280,11 +290,13 @@ impl JoinedState {
         }
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
         let expiry = match kept_expiry {
+            _ if is_new && clears && self.state.kind().is_none() => Expiry::unset(attempt.clock),
             Some(kept) if expires == 0 || !is_new => kept,
             None if expires == 0 => Expiry::unset(last_clock),
             Some(_) | None => Expiry::set(expires, attempt.clock),
         };
         self.state.record_expiry(attempt, kept_expiry, expiry, &endings);
+        self.state.record_fallback_put(update, attempt);
         let updated = Updated { retained, ..Updated::new(&self.state, expiry.expires()) };
         Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })
     }
@@ -326,14 +338,13 @@ impl Part {
         live().any(is_outdated) && live().all(|other| is_outdated(other) || !continues(other))
     }
 
-    /// Turns its expiry into a removal of its content. The writer is derived from the version, so that all replicas
-    /// make the same removal.
-    fn clear(&mut self) {
+    /// Removes content that has expired or was overwritten. The writer is derived from the version and the update, so that
+    /// all replicas make the same removal.
+    fn remove(&mut self, update: &Update) {
         let Content::Value { hash, .. } = self.version.content else { return };
-        let update = Update { kind: self.state.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) };
-        let attempt = Attempt::only(Dot { actor: Actor(!(hash as u64)), seq: 1 });
+        let attempt = Attempt::only(Dot { actor: Actor((hash ^ value_hash(&update.encode())) as u64), seq: 1 });
         let mut cleared = self.state.clone();
-        if cleared.apply(&update, &Attempt { has_notes: self.state.is_extended(), ..attempt }).is_ok() {
+        if cleared.apply(update, &Attempt { has_notes: self.state.is_extended(), ..attempt }).is_ok() {
             self.state = cleared;
         }
     }

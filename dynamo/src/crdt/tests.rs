@@ -20,6 +20,7 @@ use crate::{
 };
 
 mod expiry;
+mod fallback_puts;
 mod retention;
 
 const SMALL: Bounds = Bounds { marks: 2, attempts_max: 2, retries: 2, duplicates: 2, ..Bounds::DEFAULT };
@@ -59,6 +60,7 @@ impl Replica {
             operation,
             is_retry,
             has_notes: self.has_notes,
+            is_by_fallback: false,
             clock: self.seq,
             now: 0,
             retention: Retention { bounds: self.bounds, ..Retention::default() },
@@ -618,19 +620,6 @@ fn a_loaded_state_does_not_revive_an_expired_one() {
     let (dot, content) = (Dot { actor: Actor(9), seq: 1 }, Content::Value { hash: value_hash(&bytes), bytes });
     object.add(Version { dot, op_id: OpId::NONE, clock: 250, expires: 0, content });
     assert_eq!(total_at(&object, 300), Some((Value::Counter(10), 0)));
-}
-
-#[test]
-fn an_increment_that_missed_a_typed_delete_keeps_the_old_expiry_unless_it_has_a_ttl() {
-    for (expires, expected) in [(0, 200), (900, 900)] {
-        let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
-        increment(&mut stale, &mut a, 100, 100, 200);
-        let mut deleted = stale.clone();
-        mint(&mut deleted, &mut b, &Update { kind: Kind::Counter, changes: vec![Change::Clear] }, 110, 0);
-        increment(&mut stale, &mut a, 1, 120, expires);
-        deleted.merge(&stale);
-        assert_eq!(total_at(&deleted, 130), Some((Value::Counter(1), expected)));
-    }
 }
 
 #[test]

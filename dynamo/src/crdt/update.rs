@@ -69,6 +69,8 @@ pub struct Attempt {
     pub is_retry: bool,
     /// Whether all nodes can read the second format.
     pub has_notes: bool,
+    /// Whether the replica is a fallback, and so may have read no owner.
+    pub is_by_fallback: bool,
     pub clock: u64,
     /// The replica's time as a clock, which unlike `clock` is never ahead; 0 if it is unknown.
     pub now: u64,
@@ -87,7 +89,17 @@ impl Attempt {
     /// The only attempt of an update that has no operation id and sets no register.
     pub fn only(dot: version::Dot) -> Self {
         let (operation, retention) = (OpId::NONE, Retention::default());
-        Self { dot, birth: dot.seq, operation, is_retry: false, has_notes: false, clock: 0, now: 0, retention }
+        Self {
+            dot,
+            birth: dot.seq,
+            operation,
+            is_retry: false,
+            has_notes: false,
+            is_by_fallback: false,
+            clock: 0,
+            now: 0,
+            retention,
+        }
     }
 }
 

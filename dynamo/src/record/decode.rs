@@ -15,8 +15,8 @@ use crate::{
     ident::{OpId, StoreKey},
     operation::Address,
     version::{
-        Actor, CausalContext, Content, Dot, EXPIRES_EMPTIED, Object, OverwrittenOperation, SPENT_RECENT_MAX,
-        STATE_MAGICS, Version, applied,
+        Actor, CausalContext, Content, Dot, EXPIRES_EMPTIED, EXPIRES_LIFTED, Object, OverwrittenOperation,
+        SPENT_RECENT_MAX, STATE_MAGICS, Version, applied,
         demotion::DEMOTED_CLOCK,
         guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
@@ -78,7 +78,7 @@ pub fn summary<'r>(store_key: &StoreKey, bytes: &'r [u8]) -> Result<Summary<'r>,
             live += 1;
             value_bytes += value.len() as u64;
             expires = version.expires.max(expires);
-            is_for_ever |= version.expires == 0;
+            is_for_ever |= matches!(version.expires, 0 | EXPIRES_LIFTED);
         }
     }
     let expires = if is_for_ever { 0 } else { expires };

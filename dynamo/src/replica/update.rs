@@ -140,7 +140,17 @@ pub(super) fn mint(
             !bug::is_on(Bug::WriterNotReborn) && (minter.writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
         let birth = if is_reborn { inner.seq } else { 1 };
         let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
-        let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, now, retention };
+        let attempt = Attempt {
+            dot: inner,
+            birth,
+            operation: write.op_id,
+            is_retry,
+            has_notes,
+            is_by_fallback: minter.writer.is_none(),
+            clock,
+            now,
+            retention,
+        };
         let attempt = attempt.with_idempotent_id(&update, &joined.state);
         joined.update(&update, &attempt, now, write.expires)?
     };

@@ -7,7 +7,8 @@
 //!
 //! [`Object::merge`] does both, and is therefore associative only as long as no overwritten write was forgotten and no
 //! duplicate had to be kept. Otherwise two merge orders may differ, but only in a duplicate or its pin. Merging their
-//! results makes them equal again, because a version stays dropped once either side has seen and dropped it.
+//! results makes them equal again, because a version stays dropped once either side has seen and dropped it. The
+//! same holds for a [lifted](super::EXPIRES_LIFTED) expiry.
 
 use alloc::vec::Vec;
 use core::{cmp::Ordering, mem};
@@ -28,6 +29,10 @@ impl Object {
         }
         self.unite(other);
         self.settle();
+        // If `other` has all versions, they have been merged before.
+        if self.versions.len() > 1 && self.versions.iter().any(|version| !other.context.covers(version.dot)) {
+            self.lift_ended_ttls();
+        }
         self.make_mistakes();
         self.forget(Memory::DEFAULT);
         self.forget_spent();

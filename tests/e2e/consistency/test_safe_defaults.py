@@ -44,16 +44,18 @@ def test_the_small_side_of_a_partition_adds_but_neither_misses_nor_deletes() -> 
             return (key for key in keys if not {"n1", "n2"} & {it.name for it in bucket.explain(key).owners})
 
         keys, profile = far_keys(db), next(far_keys(lww))
-        login, visits, rights, cart = (next(keys) for _ in range(4))
+        login, visits, rights, cart, stock = (next(keys) for _ in range(5))
         db.put(login, "ann", level="all")
         context = db.get(login).context
         db.counter(visits).add(1_000, level="all")
         db.set(rights).add("admin", level="all")
         db.put(cart, "milk", level="all")
+        db.map(stock).increment("tea", 3, level="all")
         lww.put(profile, "ann", level="all")
 
         cluster.partition([[0, 1], [2, 3, 4]], clients=0)
         db.counter(visits).add(1)
+        db.map(stock).put("tea", 5)
         for refused in (
             lambda: db.get(login, timeout=3),
             lambda: db.exists(login, timeout=3),
@@ -79,3 +81,24 @@ def test_the_small_side_of_a_partition_adds_but_neither_misses_nor_deletes() -> 
         wait_for(lambda: db.counter(visits).get(level="all") == 1_001 and not db.exists(login, level="all"))
         wait_for(lambda: sorted(db.get(cart, level="all").values) == [b"milk", b"tea"])
         assert lww.get(profile, level="all").value == b"ann"
+        wait_for(lambda: db.map(stock).get(level="all") == {"tea": 5})
+
+
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_an_addition_through_an_owner_that_missed_the_delete_does_not_expire(is_plain) -> None:
+    with LocalCluster(5, executable=binary()) as cluster:
+        db = cluster.client(timeout=30)
+        keys = map(str, range(10_000))
+        key = next(it for it in keys if len({"n1", "n2"} & {owner.name for owner in db.explain(it).owners}) == 1)
+        cart = db.set(key)
+        cart.add("milk", ttl=3_600, level="all")
+
+        cluster.partition([[0, 1], [2, 3, 4]], clients=1)
+        db.delete(key) if is_plain else cart.delete()
+        cluster.partition([[0, 1], [2, 3, 4]], clients=0)
+        cart.add("tea")
+        assert db.get(key).expires_at is not None
+
+        cluster.heal()
+        wait_for(lambda: cart.get(level="all") == {"tea"})
+        assert db.get(key, level="all").expires_at is None

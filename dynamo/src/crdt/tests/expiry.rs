@@ -100,8 +100,8 @@ fn expired_content_stays_gone_however_often_the_key_starts_over_meanwhile() {
 
 #[test]
 fn an_update_after_an_expiry_that_its_replica_missed_survives_alone() {
-    for kind in KINDS {
-        let ([mut a, mut b], mut stale, mut object) = diverged(kind, 0, 0);
+    for (kind, old) in KINDS.into_iter().flat_map(|kind| [(kind, 0), (kind, 9_000)]) {
+        let ([mut a, mut b], mut stale, mut object) = diverged(kind, old, 0);
         mint(&mut stale, &mut a, &addition(kind, "late"), 300, 0);
         let mut restarted = object.clone();
         object.merge(&stale);
@@ -169,4 +169,66 @@ fn a_key_with_an_outdated_ttl_can_be_reaped_but_not_touched_once_it_has_expired(
     assert!(!object.has_state_to_extend(200, 20_000) && !object.touch(200, 20_000));
     object.collapse(200);
     assert!(object.versions.iter().all(|version| version.expires == 200));
+}
+
+/// A replica that has missed everything since an addition that expires at 900, and one that has deleted the key at 200.
+fn deleted(kind: Kind) -> ([Replica; 2], Object, Object) {
+    let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+    mint(&mut stale, &mut a, &addition(kind, "first"), 100, 900);
+    let mut current = stale.clone();
+    mint(&mut current, &mut b, &Update { kind, changes: vec![Change::Clear] }, 200, 0);
+    ([a, b], stale, current)
+}
+
+#[test]
+fn an_update_after_a_delete_that_its_replica_missed_does_not_inherit_the_ttl() {
+    for kind in KINDS {
+        let ([mut a, mut b], mut stale, current) = deleted(kind);
+        mint(&mut stale, &mut a, &addition(kind, "second"), 300, 0);
+        mint(&mut stale, &mut a, &addition(kind, "third"), 400, 0);
+        for (mut object, other) in [(stale.clone(), &current), (current.clone(), &stale)] {
+            object.merge(other);
+            object.merge(&stale);
+            assert_eq!(found(&object, kind, 5_000), Some((2, 0)));
+            assert_eq!(object.siblings(Siblings, 5_000)[0].expires, 0);
+            mint(&mut object, &mut b, &addition(kind, "fourth"), 5_000, 0);
+            assert_eq!(found(&object, kind, 9_000), Some((3, 0)));
+        }
+    }
+}
+
+#[test]
+fn a_ttl_stays_unless_a_delete_has_seen_it_and_came_before_the_update() {
+    for kind in KINDS {
+        // The clock and the expiry of each update.
+        for updates in [&[(150, 0)][..], &[(300, 950)], &[(150, 950), (300, 0)]] {
+            let ([mut a, _], mut object, current) = deleted(kind);
+            for (now, expires) in updates {
+                mint(&mut object, &mut a, &addition(kind, "second"), *now, *expires);
+            }
+            object.merge(&current);
+            assert!(found(&object, kind, 899).is_some() && found(&object, kind, 950).is_none(), "{updates:?}");
+        }
+    }
+}
+
+#[test]
+fn a_concurrent_removal_of_the_last_member_keeps_the_ttl() {
+    let ([mut a, mut b], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+    mint(&mut object, &mut a, &addition(Kind::Set, "first"), 100, 900);
+    let mut emptied = object.clone();
+    mint(&mut emptied, &mut b, &Update { kind: Kind::Set, changes: vec![Change::Remove(text("first"))] }, 200, 0);
+    mint(&mut object, &mut a, &addition(Kind::Set, "second"), 300, 0);
+    object.merge(&emptied);
+    assert_eq!(found(&object, Kind::Set, 400), Some((1, 900)));
+}
+
+#[test]
+fn the_ttl_of_the_next_incarnation_applies_to_an_update_whose_ttl_was_lifted() {
+    let ([mut a, mut b], mut object, mut current) = deleted(Kind::Set);
+    mint(&mut object, &mut a, &addition(Kind::Set, "second"), 300, 0);
+    object.merge(&current);
+    mint(&mut current, &mut b, &addition(Kind::Set, "third"), 400, 2_000);
+    object.merge(&current);
+    assert_eq!([1_999, 2_000].map(|now| found(&object, Kind::Set, now)), [Some((2, 2_000)), None]);
 }

@@ -9,7 +9,7 @@ use dynamo::{
     hlc,
     ident::OpId,
     operation::{Action, Consistency, Operation, Outcome, Sibling},
-    version::{Dot, EXPIRES_EMPTIED, Version},
+    version::{Dot, EXPIRES_EMPTIED, EXPIRES_LIFTED, Version},
 };
 
 use super::{
@@ -29,7 +29,7 @@ pub(super) struct Lifetime {
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// Touches that nodes have received and not rejected, each with the node's clock and the requested expiry.
-    touches: Vec<(u64, u64, OpId)>,
+    pub(super) touches: Vec<(u64, u64, OpId)>,
     /// The acknowledged touches of a counter, set or map, with the updates that they found.
     contents: Vec<(Promise, History)>,
     /// Writes that cancelled an expiry that they knew of: the number of each write's dot, and that expiry.
@@ -148,6 +148,8 @@ impl Oracle {
     }
 
     pub(super) fn check_expiry(&mut self, key: KeyNumber, version: &Version) {
+        let number = self.keys[key].numbers.get(&version.dot).copied();
+        let is_lifted = version.expires == EXPIRES_LIFTED && number.is_some_and(|it| self.may_be_lifted(key, it));
         let truth = &mut self.keys[key];
         let put = truth.numbers.get(&version.dot).map(|number| truth.minted[*number].op);
         // A duplicate inherits the expiry of the revised version, which a touch may have extended.
@@ -155,6 +157,7 @@ impl Oracle {
         let may_inherit = is_touched && put.is_some_and(|put| self.ops[put].dots.iter().nth(1).is_some());
         let mut revisions = truth.revisions.iter().filter(|revision| Some(revision.put) == put);
         if !truth.expiries.observe(version.dot, version.clock, version.expires)
+            && !is_lifted
             && !revisions.any(|revision| revision.expires == version.expires || may_inherit)
         {
             self.broken(Invariant::I16, || {
@@ -180,9 +183,13 @@ impl Oracle {
             return Lifetime { high: touched.fold(life.high, u64::max), ..life };
         }
         let mut life = Lifetime::exactly(minting.expires);
+        let seen = truth.expiries.seen.get(&(minting.dot, minting.clock)).into_iter().flatten();
+        life.high = seen.copied().fold(life.high, u64::max);
+        // A read may be the first to merge it with the version that ends its TTL.
+        if truth.states.is_some() && minting.expires > minting.clock && self.may_be_lifted(key, number) {
+            life.high = EXPIRES_LIFTED;
+        }
         if !truth.expiries.touches.is_empty() {
-            let seen = truth.expiries.seen.get(&(minting.dot, minting.clock)).into_iter().flatten();
-            life.high = seen.copied().fold(life.high, u64::max);
             let is_bound = truth.ownership.must_meet(&self.demand(&Consistency::ATOMIC), demand) && self.is_whole(key);
             let promises = truth.expiries.promises.iter().filter(|_| is_bound);
             let promises = promises.filter(|promise| promise.dot == Some(minting.dot) && promise.at_us < began_us);

@@ -106,6 +106,7 @@ impl Oracle {
                 stands.insert(number);
             }
         }
+        self.check_lifted(key, object);
         if !known.includes(&stands) {
             self.broken(Invariant::I4, || format!("a record of key {key} holds versions above its own context"));
         }

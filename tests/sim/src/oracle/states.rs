@@ -25,8 +25,8 @@ const HEADER_BYTES: usize = 48;
 const PART_BYTES: usize = 32;
 const ENTRY_BYTES: usize = 36;
 
-/// The marks that record changes of the TTL.
-const TTL_MARKS: usize = 3;
+/// The marks of reserved lanes, which record changes of the TTL and puts by fallbacks.
+const RESERVED_MARKS: usize = 5;
 
 /// The attempts that a state certainly and possibly includes, by the numbers of their dots (version IDs). The two sets
 /// differ once a version has expired.
@@ -53,6 +53,7 @@ pub(super) struct Attempt {
     pub(super) is_exposed: bool,
     pub(super) clock: u64,
     pub(super) node: usize,
+    pub(super) is_by_fallback: bool,
     /// Changes whenever the node may switch to a new writer ID.
     pub(super) generation: u64,
     pub(super) effects: Effects,
@@ -219,6 +220,11 @@ impl States {
         seen.filter(|entry| entry.attempt.effects.fields.iter().any(is_erased)).map(|entry| entry.attempt.op).collect()
     }
 
+    /// Whether the version with this dot was minted by a delete that took effect.
+    pub(super) fn is_delete(&self, number: usize) -> bool {
+        self.entries.iter().any(|it| it.number == number && it.applied == Applied::Yes && it.attempt.effects.clears)
+    }
+
     /// Whether both include one update.
     pub(super) fn are_related(&self, one: &Dots, other: &Dots) -> bool {
         self.entries.iter().any(|it| it.applied != Applied::No && one.contains(it.number) && other.contains(it.number))
@@ -291,7 +297,7 @@ impl States {
             let removers = (effects.filter(|it| it.removes(name)).count() + history.ended.iter().count()).min(writers);
             entries += values + shares * (1 + removers);
         }
-        HEADER_BYTES + PART_BYTES * (writers + lanes + TTL_MARKS + doubled.len()) + ENTRY_BYTES * entries
+        HEADER_BYTES + PART_BYTES * (writers + lanes + RESERVED_MARKS + doubled.len()) + ENTRY_BYTES * entries
     }
 
     fn model<'s>(&'s self, history: &'s History) -> Model<'s> {
@@ -346,8 +352,14 @@ impl Model<'_> {
 
     /// What a field may hold under these exemptions.
     fn allowed(&self, name: &Bytes, kind: Kind, exemptions: &[Exemption]) -> Allowed {
-        let deleted = self.seen_by(|effects| effects.deletes(name));
-        let removed = if kind == Kind::Set { deleted.clone() } else { self.seen_by(|effects| effects.removes(name)) };
+        let mut deleted = self.seen_by(|effects| effects.deletes(name));
+        let mut removed =
+            if kind == Kind::Set { deleted.clone() } else { self.seen_by(|effects| effects.removes(name)) };
+        if kind == Kind::Map {
+            let earlier = self.before_fallback_put(name);
+            deleted.possible.unite(&earlier);
+            removed.possible.unite(&earlier);
+        }
         let is_lenient = exemptions.contains(&Exemption::UpdateForgotten);
         let doubtful = self.operations(|entry| deleted.possible.contains(entry.number));
         let canceled = self.operations(|entry| deleted.sure.contains(entry.number));
@@ -393,6 +405,14 @@ impl Model<'_> {
             allowed.is_possible |= most > 0;
         }
         allowed
+    }
+
+    /// The attempts that a fallback's put of this field may replace without having seen them: those with earlier clocks.
+    fn before_fallback_put(&self, name: &Bytes) -> Dots {
+        let puts =
+            self.entries.iter().filter(|it| it.attempt.is_by_fallback && it.attempt.effects.value(name).is_some());
+        let is_replaced = |it: &&&Entry| puts.clone().any(|put| it.attempt.clock < put.attempt.clock && !put.knows(it));
+        self.entries.iter().filter(is_replaced).map(|it| it.number).collect()
     }
 
     /// Why this attempt of a map's put may stand although a removal has seen another: it is a retry, and the removals

@@ -1,11 +1,14 @@
 //! Models which of the concurrent versions of a counter, set or map decides its expiry. A TTL that was shortened
 //! overrides those that were set before, and any TTL overrides the lack of one.
 //!
+//! An update without a TTL does not keep that of an incarnation which had already ended.
+//!
 //! The model does not always know which versions an update has joined, so it keeps bounds.
 
-use dynamo::version::{EXPIRES_EMPTIED, Version};
+use dynamo::version::{EXPIRES_EMPTIED, EXPIRES_LIFTED, Object, Version};
 
 use super::{Dots, KeyNumber, Oracle, expiries::Lifetime};
+use crate::invariant::Invariant;
 
 type Lives = [(usize, Lifetime)];
 
@@ -85,6 +88,35 @@ impl Oracle {
     /// Whether a live version may have an outdated TTL, so that it does not extend the version with this number.
     pub(super) fn may_be_outlived(&self, key: KeyNumber, number: usize, lives: &Lives, now: u64) -> bool {
         lives.iter().any(|(other, life)| life.high > now && self.may_override(key, (number, true), *other))
+    }
+
+    /// Whether the key was deleted or had expired after this version's TTL was set, and before it was written.
+    pub(super) fn may_be_lifted(&self, key: KeyNumber, number: usize) -> bool {
+        let (minted, set) = (&self.keys[key].minted, self.ttl(key, number).set);
+        let clock = minted[number].clock;
+        minted.iter().any(|it| (set + 1..=clock).contains(&it.clock) && (EXPIRES_EMPTIED..=clock).contains(&it.expires))
+    }
+
+    /// A version must not expire if it stands beside an earlier delete that has seen every change of its TTL.
+    pub(super) fn check_lifted(&mut self, key: KeyNumber, object: &Object) {
+        let (truth, lives) = (&self.keys[key], self.lives(key, object));
+        let Some(states) = truth.states.as_ref().filter(|_| truth.expiries.touches.is_empty()) else { return };
+        let has_ended = |number: usize, delete: usize| {
+            let (seen, history) = (states.history(delete).sure, states.history(number).possible);
+            let mut setters = history.iter().filter(|it| self.ops[truth.minted[*it].op].ttl_ms != 0);
+            states.is_delete(delete)
+                && truth.minted[delete].clock < truth.minted[number].clock
+                && setters.all(|it| seen.contains(it))
+        };
+        let expiring = lives.iter().filter(|(number, life)| {
+            (truth.minted[*number].clock + 1..EXPIRES_LIFTED).contains(&life.low) && !truth.collapsed.contains(*number)
+        });
+        let emptied = || lives.iter().filter(|(number, _)| truth.minted[*number].expires == EXPIRES_EMPTIED);
+        let mut inheriting = expiring.filter(|(number, _)| emptied().any(|(delete, _)| has_ended(*number, *delete)));
+        if let Some((number, _)) = inheriting.next() {
+            let text = self.text(truth.minted[*number].op);
+            self.broken(Invariant::I15, || format!("{text} keeps the TTL that key {key} had before its delete"));
+        }
     }
 
     fn may_override(&self, key: KeyNumber, (number, is_present): (usize, bool), other: usize) -> bool {

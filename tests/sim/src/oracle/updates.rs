@@ -311,6 +311,7 @@ impl Oracle {
             is_exposed,
             clock,
             node,
+            is_by_fallback: minter.is_fallback,
             generation,
             effects,
             before: history.clone(),
