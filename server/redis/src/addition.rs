@@ -1,19 +1,27 @@
 //! Turns commands on a contended counter into one increment that a node applies itself. A compare-and-set loses to every
 //! increment between its read and its write, so beside a busy native client it would never succeed.
 //!
-//! This is possible if the commands have the same effect on whichever number they find. Their replies are then computed
-//! from the number that the increment has found.
+//! This is possible for a range of numbers on which the commands have the same effect. The increment is bounded to that
+//! range, and the replies are computed from the number that it has found. For the usual commands on counters, the range
+//! is nearly everything. For others, such as scripts, it is found by trying the numbers near the last one.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    time::{Duration, Instant},
+};
 
 use crate::{
     commands::{integer, is},
     state::{Entry, Expiry, State, Value},
-    work::{Guard, Step, Work},
+    work::{Done, Guard, Step, Work},
 };
 
 /// The bound on the number that an addition may find. It leaves room to add, so an overflow does not depend on it.
 const NUMBER_MAX: i64 = i64::MAX / 2;
+
+/// How far from the last number the trials go in each direction, and how long they may keep other callers waiting.
+const TRIALS_MAX: i64 = 1_024;
+const TRIALS_TIME_MAX: Duration = Duration::from_millis(20);
 
 const INCREMENTS: [&str; 4] = ["INCR", "INCRBY", "DECR", "DECRBY"];
 
@@ -23,15 +31,26 @@ pub(crate) struct Addition {
     pub(crate) sums: RangeInclusive<i64>,
     /// The new TTL, if the commands set one.
     pub(crate) ttl: Option<Duration>,
+    seen: Counter,
 }
 
+/// A key as it was last read.
+#[derive(Clone, Copy)]
+struct Counter {
+    number: i64,
+    expiry: Expiry,
+    now_ms: i64,
+}
+
+/// What work adds to a number, and the expiry that it leaves.
+type Effect = (i64, Expiry);
+
 impl Addition {
-    /// The effect of [additive](is_additive) work on a key that was last seen in this state.
-    pub(crate) fn of(works: &[&Work], seen: &mut State) -> Option<Self> {
-        let first = works.iter().flat_map(|work| &work.steps).next()?;
+    /// For [additive](is_additive) work on a key that was last seen in this state.
+    pub(crate) fn of_additive(works: &[&Work], seen: &mut State) -> Option<Self> {
+        let (first, seen) = (works.iter().flat_map(|work| &work.steps).next()?, Counter::of(seen)?);
         // Nodes take an absent key for 0, which only an increment does too.
-        let (lowest, highest) = match seen.string().ok()?.map_or(Ok(0), |text| integer(&text)).ok()? {
-            number if !(-NUMBER_MAX..=NUMBER_MAX).contains(&number) => return None,
+        let (lowest, highest) = match seen.number {
             _ if matches!(first, Step::Command(command, _) if INCREMENTS.contains(&command.name)) => {
                 (-NUMBER_MAX, NUMBER_MAX)
             }
@@ -39,17 +58,65 @@ impl Addition {
             1.. => (1, NUMBER_MAX),
             ..0 => (-NUMBER_MAX, -1),
         };
-        let (by, expiry) = effect(works, lowest, seen.now_ms)?;
+        let effect = seen.effect(works, lowest, None).filter(|it| seen.effect(works, highest, None) == Some(*it))?;
+        Self::new(seen, effect, lowest..=highest)
+    }
+
+    /// For any work without a guard. It sees the expiry that was last read, which the increment does not check.
+    pub(crate) fn by_trial(works: &[&Work], seen: &mut State) -> Option<Self> {
+        let (seen, until) = (Counter::of(seen).filter(|it| it.number != 0)?, Some(Instant::now() + TRIALS_TIME_MAX));
+        let effect = seen.effect(works, seen.number, until)?;
+        let (mut ends, mut is_open) = ([seen.number; 2], [true; 2]);
+        for _ in 0..TRIALS_MAX {
+            for (side, step) in [-1, 1].into_iter().enumerate() {
+                let next = ends[side] + step;
+                is_open[side] = is_open[side] && next != 0 && seen.effect(works, next, until) == Some(effect);
+                ends[side] = if is_open[side] { next } else { ends[side] };
+            }
+        }
+        Self::new(seen, effect, ends[0]..=ends[1]).filter(|_| ends[0] < ends[1])
+    }
+
+    /// The results of the work, once the increment has arrived at this sum. `None` if they do not match it, as with a
+    /// script that uses random numbers.
+    pub(crate) fn replay(&self, works: &[&Work], sum: i64) -> Option<Vec<Done>> {
+        let mut state = self.seen.with(sum - self.by);
+        let results = works.iter().map(|work| work.apply(&mut state, None).ok()).collect::<Option<_>>()?;
+        (integer(&state.string().ok()??) == Ok(sum)).then_some(results)
+    }
+
+    fn new(seen: Counter, (by, expiry): Effect, numbers: RangeInclusive<i64>) -> Option<Self> {
         let ttl = match expiry {
-            Expiry::Never => None,
+            _ if expiry == seen.expiry => None,
             Expiry::After(ttl_ms) => Some(Duration::from_millis(ttl_ms as u64)),
-            Expiry::At(_) => return None,
+            Expiry::Never | Expiry::At(_) => return None,
         };
-        (effect(works, highest, seen.now_ms)? == (by, expiry)).then(|| Self {
-            by,
-            sums: lowest + by..=highest + by,
-            ttl,
+        Some(Self { by, sums: numbers.start() + by..=numbers.end() + by, ttl, seen })
+    }
+}
+
+impl Counter {
+    fn of(state: &mut State) -> Option<Self> {
+        let number = state.string().ok()?.map_or(Ok(0), |text| integer(&text)).ok()?;
+        (-NUMBER_MAX..=NUMBER_MAX).contains(&number).then(|| Self {
+            number,
+            expiry: state.expiry(),
+            now_ms: state.now_ms,
         })
+    }
+
+    fn with(self, number: i64) -> State {
+        State::new(Some(Entry { value: Value::String(number.to_string().into()), expiry: self.expiry }), self.now_ms)
+    }
+
+    /// `None` if the work writes nothing, leaves no number, or does not begin in time.
+    fn effect(self, works: &[&Work], number: i64, until: Option<Instant>) -> Option<Effect> {
+        let mut state = self.with(number);
+        for work in works {
+            until.is_none_or(|until| Instant::now() < until).then(|| work.apply(&mut state, None))?.ok()?;
+        }
+        let by = integer(&state.string().ok()??).ok()?.checked_sub(number)?;
+        (state.changes > 0).then(|| (by, state.expiry()))
     }
 }
 
@@ -67,18 +134,6 @@ pub(crate) fn is_additive(work: &Work) -> bool {
     matches!(work.guard, Guard::None) && work.steps.iter().all(is_additive)
 }
 
-pub(crate) fn counter(number: i64, now_ms: i64) -> State {
-    State::new(Some(Entry { value: Value::String(number.to_string().into()), expiry: Expiry::Never }), now_ms)
-}
-
-/// What the work adds to this number and which expiry it sets, if it writes at all.
-fn effect(works: &[&Work], number: i64, now_ms: i64) -> Option<(i64, Expiry)> {
-    let mut state = counter(number, now_ms);
-    works.iter().try_for_each(|work| work.apply(&mut state, None).map(drop)).ok()?;
-    let by = integer(&state.string().ok()??).ok()?.checked_sub(number)?;
-    (state.changes > 0).then(|| (by, state.expiry()))
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -86,16 +141,35 @@ mod tests {
     use super::{Addition, Entry, Expiry, Guard, State, Step, Value, Work, is_additive};
     use crate::commands::Command;
 
-    /// The amount, whether an absent key will do, and the TTL.
-    fn addition(value: Option<&'static str>, lines: &[&'static str]) -> Option<(i64, bool, Option<u64>)> {
+    fn work(lines: &[&'static str]) -> Work {
         let step = |line: &&'static str| {
             let request: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
             Step::Command(Command::of(&request).unwrap(), request[2..].to_vec())
         };
-        let work = Some(Work { steps: lines.iter().map(step).collect(), guard: Guard::None }).filter(is_additive)?;
-        let entry = value.map(|text| Entry { value: Value::String(text.into()), expiry: Expiry::Never });
-        let Addition { by, sums, ttl } = Addition::of(&[&work], &mut State::new(entry, 1))?;
+        Work { steps: lines.iter().map(step).collect(), guard: Guard::None }
+    }
+
+    fn state(value: Option<&'static str>) -> State {
+        State::new(value.map(|text| Entry { value: Value::String(text.into()), expiry: Expiry::Never }), 1)
+    }
+
+    /// The amount, whether an absent key will do, and the TTL.
+    fn addition(value: Option<&'static str>, lines: &[&'static str]) -> Option<(i64, bool, Option<u64>)> {
+        let work = Some(work(lines)).filter(is_additive)?;
+        let Addition { by, sums, ttl, .. } = Addition::of_additive(&[&work], &mut state(value))?;
         Some((by, sums.contains(&by), ttl.map(|ttl| ttl.as_secs())))
+    }
+
+    #[test]
+    fn trials_end_where_the_effect_changes() {
+        // On a busy machine, they may end sooner.
+        let sums = |value, lines| Some(Addition::by_trial(&[&work(lines)], &mut state(Some(value)))?.sums);
+        let near_overflow = sums("3", &["INCRBY k 9223372036854775800", "DECRBY k 9223372036854775799"]);
+        assert!(near_overflow.clone().is_none_or(|sums| *sums.start() >= 2 && *sums.end() <= 8), "{near_overflow:?}");
+        assert_eq!(
+            [sums("3", &["GETSET k 0"]), sums("3", &["APPEND k 0"]), sums("0", &["INCR k"])],
+            [None, None, None]
+        );
     }
 
     #[test]

@@ -23,7 +23,7 @@ use tokio::{
 
 use crate::{
     BUFFER_BYTES_MAX,
-    addition::{Addition, counter, is_additive},
+    addition::{Addition, is_additive},
     deadline::{Deadline, LATE},
     memory::{FULL, Share},
     metrics::Metrics,
@@ -48,6 +48,11 @@ const TURN: Duration = Duration::from_millis(20);
 /// limit.
 const BACKOFF: Duration = Duration::from_millis(2);
 const DOUBLINGS_MAX: u32 = 4;
+
+/// After this many conflicts in a row, an [`Addition`] is sought by trial, for this many jobs. Trials take long, and two
+/// proxies that compete for a key rarely need them.
+const CONFLICTS_BEFORE_TRIALS: u32 = 3;
+const TRIAL_JOBS_MAX: usize = 16;
 
 /// The per-key queues of one user in one database.
 pub(crate) struct Queues {
@@ -154,7 +159,8 @@ impl Queues {
         let (mut conflicts, mut is_contended) = (0, false);
         while self.waiting.borrow().get(&key).is_some_and(|jobs| !jobs.is_empty()) {
             let permit = self.rounds.acquire().await;
-            let (again, has_conflicted) = self.round(&key, self.take_round(&key), is_contended).await;
+            let (again, has_conflicted) =
+                self.round(&key, self.take_round(&key), is_contended.then_some(conflicts)).await;
             drop(permit);
             if let Some(jobs) = self.waiting.borrow_mut().get_mut(&key) {
                 again.into_iter().rev().for_each(|job| jobs.push_front(job));
@@ -180,7 +186,8 @@ impl Queues {
         round
     }
 
-    async fn round(&self, key: &Bytes, jobs: Vec<Job>, is_contended: bool) -> Again {
+    /// `conflicts` counts those in a row, if the key has had any.
+    async fn round(&self, key: &Bytes, jobs: Vec<Job>, conflicts: Option<u32>) -> Again {
         let Some(last) = jobs.iter().map(|job| job.deadline).max() else { return Again::default() };
         let (mut state, version) = match self.read(key, &jobs[0].work, last).await {
             Ok(read) => read,
@@ -189,13 +196,10 @@ impl Queues {
                 return Again::default();
             }
         };
-        if is_contended {
-            let is_eligible = |job: &&Job| is_additive(&job.work) && self.may_share_write(&jobs[0], job);
-            let works: Vec<_> = jobs.iter().take_while(is_eligible).map(|job| &job.work).collect();
-            if let Some(addition) = Addition::of(&works, &mut state) {
-                let count = works.len();
-                return self.add(key, addition, jobs, count).await;
-            }
+        if let Some(conflicts) = conflicts.filter(|_| version.is_some())
+            && let Some((addition, count)) = self.find_addition(&jobs, &mut state, conflicts)
+        {
+            return self.add(key, addition, jobs, count).await;
         }
         let (applied, later) = self.apply(jobs, &mut state, version.as_ref());
         let written = self.send(&applied, |deadline| self.write(key, state, version, deadline)).await;
@@ -256,9 +260,23 @@ impl Queues {
         Some(result.inspect_err(|error| self.note(error)))
     }
 
+    /// Also returns how many of the first jobs it stands for.
+    fn find_addition(&self, jobs: &[Job], state: &mut State, conflicts: u32) -> Option<(Addition, usize)> {
+        let works = jobs.iter().take_while(|job| self.may_share_write(&jobs[0], job)).map(|job| &job.work);
+        let additive: Vec<_> = works.clone().take_while(|work| is_additive(work)).collect();
+        Addition::of_additive(&additive, state).map(|addition| (addition, additive.len())).or_else(|| {
+            if conflicts < CONFLICTS_BEFORE_TRIALS {
+                return None;
+            }
+            let unguarded: Vec<_> =
+                works.take_while(|work| matches!(work.guard, Guard::None)).take(TRIAL_JOBS_MAX).collect();
+            Addition::by_trial(&unguarded, state).map(|addition| (addition, unguarded.len()))
+        })
+    }
+
     /// Lets a node apply the first `count` jobs.
     async fn add(&self, key: &Bytes, addition: Addition, mut jobs: Vec<Job>, count: usize) -> Again {
-        let (Addition { by, sums, ttl }, later) = (addition, jobs.split_off(count));
+        let (by, sums, ttl, later) = (addition.by, addition.sums.clone(), addition.ttl, jobs.split_off(count));
         let applied: Vec<_> =
             jobs.into_iter().map(|job| (job, Done { has_written: true, ..Done::default() })).collect();
         let increment = |deadline: Deadline| async move {
@@ -270,11 +288,12 @@ impl Queues {
             // If the key is no longer such a number, the next read shows that.
             Some(Err(error)) => fail(applied, &error, matches!(error, Error::Conflict(_) | Error::InvalidRequest(_))),
             Some(Ok(sum)) => {
-                let mut state = counter(sum - by, self.now_ms());
+                let works: Vec<_> = applied.iter().map(|(job, _)| &job.work).collect();
+                let mut results = addition.replay(&works, sum).into_iter().flatten();
                 for (job, _) in applied {
-                    match job.work.apply(&mut state, None) {
-                        Ok(done) => self.finish(job, done),
-                        Err(_) => job.fail(in_doubt("its replies took too long to compute"), true),
+                    match results.next() {
+                        Some(done) => self.finish(job, done),
+                        None => job.fail(in_doubt("its reply could not be computed from the new number"), true),
                     }
                 }
                 Again::default()

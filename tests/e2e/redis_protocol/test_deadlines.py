@@ -167,15 +167,17 @@ def test_the_replies_of_a_pipeline_that_outlasts_its_deadline_say_what_has_run(
 def test_a_whole_request_fails_after_one_timeout(cluster: Cluster, witness: Connection) -> None:
     keys = range(20_000)
     with Proxy(cluster.endpoints, *DATABASES, timeout="1s") as proxy, proxy.connect() as call:
-        assert call("SELECT", 1) == "OK"
+        assert call.pipeline([["SELECT", 1], ["EXISTS", "k"]]) == ["OK", 0]
         # With a timeout for each key or command, these would outlast the socket's.
         with cluster.nodes[0].frozen():
+            failure = call("MSET", *(part for key in keys[:1_000] for part in (key, 1)))
             assert code(call("MGET", *keys)) == "TRYAGAIN"
             assert code(call("DEL", *keys)) == "TRYAGAIN"
             assert code(call.pipeline([["MULTI"], *(["INCR", key] for key in keys), ["EXEC"]])[-1]) == "UNAVAILABLE"
             assert set(map(code, call.pipeline(["INCR", key] for key in keys))) == {"UNAVAILABLE"}
-            assert all(isinstance(reply, Error) for reply in call.pipeline([["SCAN", 0], ["DBSIZE"], ["KEYS", "*"]] * 50))
-            failure = call("MSET", *(part for key in keys[:1_000] for part in (key, 1)))
+            assert all(
+                isinstance(reply, Error) for reply in call.pipeline([["SCAN", 0], ["DBSIZE"], ["KEYS", "*"]] * 50)
+            )
     assert code(failure) == "INDOUBT"
     assert "nothing was changed" not in failure.text
     assert witness.pipeline([["SELECT", 1], ["DBSIZE"]])[1] <= 128

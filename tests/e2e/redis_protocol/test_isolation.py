@@ -1,4 +1,4 @@
-"""Commands reach only the data that they are meant for, whatever has failed before and whatever the proxy's clock says."""
+"""Commands reach only the data that they are meant for, after a failure and with a wrong clock too."""
 
 import sys
 import time
