@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File, Metadata, Permissions, TryLockError},
-    io::{self, BufWriter, Seek, SeekFrom, Write},
+    io::{self, BufWriter, IsTerminal, Seek, SeekFrom, Write},
     os::{
         fd::{AsFd, BorrowedFd},
         unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
@@ -51,13 +51,20 @@ impl OutputFile {
             File::options().write(true).open(&target).map_err(failed)?;
         }
         let path = with_suffix(&target, PARTIAL_SUFFIX);
-        let file = open_partial(&path).map_err(|error| CommandError::file("write", &path, &error))?;
+        let file = open_partial(&path).map_err(|error| {
+            CommandError::file("write", &path, &error)
+                .next("the output is written there first; choose another file, or - for standard output")
+        })?;
         Ok(Self { out: BufWriter::new(file), path, target: Some(target) })
     }
 
     /// The file that holds the output until it is finished; `None` for a stream.
     pub(crate) fn partial(&self) -> Option<&Path> {
         self.target.as_ref().map(|_| self.path.as_path())
+    }
+
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.out.get_ref().is_terminal()
     }
 
     /// The number of bytes in the partial file.
@@ -83,7 +90,14 @@ impl OutputFile {
             // Only root can give a file away.
             drop(fchown(file, Some(previous.uid()), Some(previous.gid())));
         }
-        file.sync_all().and_then(|()| fs::rename(&self.path, &target)).map_err(|error| self.named(error))?;
+        file.sync_all().map_err(|error| self.named(error))?;
+        fs::rename(&self.path, &target).map_err(|error| {
+            io::Error::other(format!(
+                "{} is complete, but can't replace {}: {error}",
+                self.path.display(),
+                target.display()
+            ))
+        })?;
         self.target = None;
         // Some file systems can't flush a directory.
         drop(File::open(folder_of(&target)).and_then(|folder| folder.sync_all()));

@@ -137,7 +137,7 @@ def test_a_complete_dump_may_be_joined_split_sorted_and_saved_again(sh: Shell) -
 
 
 def test_a_dump_that_fails_before_its_first_record_or_in_an_earlier_release_is_incomplete(sh: Shell) -> None:
-    sh(f"kv dump {NO_CLUSTER} | kv load -", INCOMPLETE)
+    assert "unfinished" in sh(f"kv dump {NO_CLUSTER} | kv load -", INCOMPLETE)
     sh(r"sed 's/\s*}$/}/' good | head -7 > old")
     Path("old.dump-state").write_text('{"last":"","bytes":0,"records":7}')
     assert "unfinished" in sh("kv load old", INCOMPLETE)

@@ -49,9 +49,9 @@ const STATE_SUFFIX: &str = ".dump-state";
 /// How a record's line ends. A mark goes before it.
 const RECORD_END: &[u8] = b"}\n";
 
-/// Written to a stream if a dump fails before its first record, because an empty dump is a complete one. Every release
-/// refuses to load it.
-const FAILURE_LINE: &[u8] = b"{\"key\":null,\"value\":null,\"error\":\"the dump failed\"}\n";
+/// The first record of a stream if a dump fails before it has one, because an empty dump is a complete one. It carries the
+/// mark, and has expired, so no release loads it.
+const FAILURE_RECORD: &[u8] = br#"{"key":"the dump failed","value":"","expires_unix_ms":1"#;
 
 /// Export all keys and values as JSON lines.
 #[derive(Debug, Args)]
@@ -480,10 +480,11 @@ impl Output {
         if self.is_broken {
             return Ok(());
         }
-        self.end_record(false);
-        if self.records == 0 && self.file.partial().is_none() && !output::is_terminal() {
-            self.line.extend(FAILURE_LINE);
+        if self.records == 0 && self.file.partial().is_none() && !self.file.is_terminal() {
+            self.line.extend(FAILURE_RECORD);
+            self.records = 1;
         }
+        self.end_record(false);
         self.write_line().and_then(|()| self.flush())
     }
 

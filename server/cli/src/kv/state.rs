@@ -102,8 +102,12 @@ impl StateFile {
     pub(super) fn write(&self, state: &impl Serialize) -> Result<(), CommandError> {
         let text =
             serde_json::to_string(&Saved { options: Some(self.options.clone()), state }).map_err(io::Error::from);
-        text.and_then(|text| output_file::replace(&self.path, format!("{text}\n").as_bytes(), PRIVATE))
-            .map_err(|error| CommandError::file("save the state for --resume to", &self.path, &error))
+        text.and_then(|text| output_file::replace(&self.path, format!("{text}\n").as_bytes(), PRIVATE)).map_err(
+            |error| {
+                CommandError::file("save the state for --resume to", &self.path, &error)
+                    .next("use a writable directory with free space; `kv load` takes --state FILE")
+            },
+        )
     }
 
     pub(super) fn remove(&self) -> Result<(), CommandError> {
