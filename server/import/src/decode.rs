@@ -1,224 +1,165 @@
-//! Decodes the bytes of a file to UTF-8 text: decompresses gzip and zstd, follows and removes byte order marks, and
-//! converts other encodings. A file without text gets an error that names its kind and says how to convert it.
+//! Decodes the bytes of a file to UTF-8 text: decompresses gzip and zstd, and converts other encodings.
 
 use std::{
     borrow::Cow,
-    io::{self, BufRead, BufReader, Cursor, Read},
+    io::{self, Cursor, Read},
 };
 
-use encoding_rs::{CoderResult, Decoder, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
-use flate2::bufread::MultiGzDecoder;
+use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
+use encoding_rs::{Encoding, ISO_8859_4, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use flate2::read::MultiGzDecoder;
 
-use crate::{Refusal, windows_1252};
+use crate::Refusal;
 
-const READ_BYTES: usize = 256 << 10;
+pub(crate) const READ_BYTES: usize = 256 << 10;
 
-/// The number of bytes needed to recognise a file type: no signature here is longer.
+/// The number of bytes needed to recognise compression and byte order marks.
 const SIGNATURE_BYTES: usize = 16;
 
-const RDB_ADVICE: &str = "serve it with `redis-server --bind 127.0.0.1 --port 6390 --save '' --dir DIRECTORY \
-    --dbfilename dump.rdb` (or valkey-server), then run `quorate kv load redis://127.0.0.1:6390`";
+/// Accented letters in the code pages of DOS and the Macintosh, which `chardetng` would take for windows-1252.
+const FOREIGN_LETTERS: &[u8] = b"\x82\x83\x84\x87\x88\x89\x8a\x8b\x8e\x95\x98\x9a\x9b\x9f";
 
-pub(crate) const REPLAY_ADVICE: &str =
-    "replay it into an empty server with `redis-cli --pipe < FILE`, then run `quorate kv load redis://HOST:PORT`";
+/// In windows-1252 this is a closing quote, which may end a word.
+const DOS_O_UMLAUT: u8 = 0x94;
 
-/// The magic bytes of binary file types, each with its name and advice on how to extract its records.
-const SIGNATURES: [(&[u8], &str, &str); 15] = [
-    (b"REDIS", "a Redis snapshot (RDB)", RDB_ADVICE),
-    (b"VALKEY0", "a Valkey snapshot (RDB)", RDB_ADVICE),
-    (b"*", "a Redis append-only file (AOF)", REPLAY_ADVICE),
-    (b"PK\x03\x04", "a ZIP archive or an Excel workbook", "unzip it, or save the sheet as \"CSV UTF-8\""),
-    (b"\xd0\xcf\x11\xe0", "a legacy Excel workbook", "save the sheet as \"CSV UTF-8\""),
-    (b"BZh", "compressed with bzip2", "bzcat FILE | quorate kv load -"),
-    (b"\xfd7zXZ\0", "compressed with xz", "xzcat FILE | quorate kv load -"),
-    (b"\x04\x22\x4d\x18", "compressed with lz4", "lz4cat FILE | quorate kv load -"),
-    (b"7z\xbc\xaf\x27\x1c", "a 7z archive", "7z x -so FILE | quorate kv load -"),
-    (
-        b"SQLite format 3\0",
-        "an SQLite database",
-        "sqlite3 -json FILE 'select key, value from TABLE' | quorate kv load -",
-    ),
-    (b"PAR1", "a Parquet file", "duckdb -json -c \"select key, value from 'FILE'\" | quorate kv load -"),
-    (b"Obj\x01", "an Avro file", "avro-tools tojson FILE | quorate kv load -"),
-    (b"%PDF", "a PDF document", "use JSON lines, or a table with the columns key and value"),
-    (b"\xff\xfe\0\0", "text in UTF-32", "iconv -f UTF-32 -t UTF-8 FILE | quorate kv load -"),
-    (b"\0\0\xfe\xff", "text in UTF-32", "iconv -f UTF-32 -t UTF-8 FILE | quorate kv load -"),
-];
+pub(crate) type Stream = Box<dyn Read + Send>;
 
-pub(crate) struct Text {
-    pub(crate) reader: Box<dyn Read + Send>,
-    /// The encodings that were decoded, outermost first: "gzip", "UTF-16LE".
-    pub(crate) undone: Vec<String>,
-    /// A remark about how the input is read, for the user.
-    pub(crate) remark: Option<String>,
-    /// Length of the leading byte order marks, which belong to no record.
-    pub(crate) mark_bytes: usize,
-}
-
-/// Recognises and decodes an input; `encoding` is the one that the user has named.
-pub(crate) fn open(input: Box<dyn Read + Send>, encoding: Option<&str>) -> Result<Text, Refusal> {
-    let encoding = encoding.map(named).transpose()?;
+/// Returns the text of an input, and what was decoded, outermost first: "gzip", "UTF-16LE".
+pub(crate) fn open(input: Stream, label: Option<&str>) -> Result<(Stream, Vec<String>), Refusal> {
+    let named = label.map(named).transpose()?;
     let (mut head, mut input) = peek(input)?;
     let mut undone = Vec::new();
-    if head.starts_with(b"\x1f\x8b") {
+    if infer::archive::is_gz(&head) {
         undone.push("gzip".to_owned());
-        (head, input) = peek(Box::new(MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, input))))?;
-    } else if is_zstd(&head) {
+        (head, input) = peek(Box::new(MultiGzDecoder::new(input)))?;
+    } else if infer::archive::is_zst(&head) {
         undone.push("zstd".to_owned());
-        (head, input) = peek(Box::new(zstd::Decoder::with_buffer(BufReader::with_capacity(READ_BYTES, input))?))?;
+        (head, input) = peek(Box::new(zstd::Decoder::new(input)?))?;
     }
-    refuse_binary(&head[..head.len().min(SIGNATURE_BYTES)])?;
-    let (marked, mark_bytes) = Encoding::for_bom(&head).map_or((None, 0), |(encoding, bytes)| (Some(encoding), bytes));
-    let mut remark = None;
-    if let (None, Some(named)) = (marked, encoding)
-        && named != UTF_8
-        && named.is_ascii_compatible()
-        && !head.is_ascii()
-        && is_utf_8(&head)
-    {
-        // The file was probably saved in UTF-8 since the command was written: no text in a code page looks like this.
-        remark = Some(format!("UTF-8 (detected), not {}", named.name()));
-    }
-    let named = encoding.filter(|_| remark.is_none());
-    let is_guess = marked.or(encoding).is_none() && !is_utf_8(&head) && windows_1252::is_western(&head);
-    let guess = is_guess.then_some(WINDOWS_1252);
-    let encoding = marked.or(named).or(guess).or_else(|| utf_16_without_mark(&head)).unwrap_or(UTF_8);
-    if encoding == UTF_8 {
+    refuse_binary(&head)?;
+    // A file that was saved as UTF-8 after the command was written stays what it is.
+    let is_utf_8 = !head.is_ascii() && str::from_utf8(&head).err().is_none_or(|error| error.error_len().is_none());
+    let encoding = match unicode(&head).or(named.filter(|named| !is_utf_8 || !named.is_ascii_compatible())) {
+        Some(encoding) if encoding != UTF_8 => {
+            undone.push(encoding.name().to_owned());
+            encoding
+        }
+        None if is_western(&head) => {
+            undone.push("windows-1252, guessed from the content; use --encoding NAME to override".to_owned());
+            let problem = "the text starts in windows-1252 and continues in UTF-8; convert one part".to_owned();
+            input = Box::new(Checked { input, is_wrong: has_utf_8, problem });
+            WINDOWS_1252
+        }
         // Not converted: the record that contains invalid UTF-8 reports it.
-        return Ok(Text { reader: input, undone, remark, mark_bytes: marks_bytes(&head) });
-    }
-    undone.push(encoding.name().to_owned());
-    if is_guess {
-        remark = Some("guessed from the content; use --encoding NAME to override".into());
-    }
-    let mut input = BufReader::with_capacity(READ_BYTES, input);
-    skip(&mut input, mark_bytes as u64)?;
-    let decoder = encoding.new_decoder_without_bom_handling();
-    // Tools that convert a text with a byte order mark often add another one.
-    let transcoder = Transcoder { input, decoder, is_guess, out: Vec::new(), at: 0, is_over: false };
-    let (head, reader) = peek(Box::new(transcoder))?;
-    Ok(Text { reader, undone, remark, mark_bytes: marks_bytes(&head) })
-}
-
-/// Whether the beginning of a text is UTF-8; its last character may have been cut.
-fn is_utf_8(head: &[u8]) -> bool {
-    std::str::from_utf8(head).map_or_else(|error| error.error_len().is_none(), |_| true)
-}
-
-/// The length of the byte order marks at the beginning of a text in UTF-8.
-fn marks_bytes(mut head: &[u8]) -> usize {
-    let length = head.len();
-    while let Some(rest) = head.strip_prefix("\u{feff}".as_bytes()) {
-        head = rest;
-    }
-    length - head.len()
+        _ => return Ok((input, undone)),
+    };
+    let mut decoder = DecodeReaderBytesBuilder::new();
+    let input = decoder.encoding(Some(encoding)).build_with_buffer(input, vec![0; READ_BYTES])?;
+    let problem = format!("the text is not valid {} throughout; specify its encoding with --encoding", encoding.name());
+    let is_wrong = |text: &[u8]| String::from_utf8_lossy(text).contains(char::REPLACEMENT_CHARACTER);
+    Ok((Box::new(Checked { input, is_wrong, problem }), undone))
 }
 
 /// The text of a small file without records, such as a configuration file, decoded by its byte order mark. The error is
 /// the number of the first line that is not UTF-8.
 pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, usize> {
-    let (encoding, mark_bytes) =
-        Encoding::for_bom(bytes).unwrap_or_else(|| (utf_16_without_mark(bytes).unwrap_or(UTF_8), 0));
-    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark_bytes..]);
-    text.ok_or_else(|| {
-        let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-        1 + valid.matches('\n').count()
-    })
-}
-
-pub(crate) fn skip(input: &mut impl Read, bytes: u64) -> io::Result<()> {
-    let skipped = io::copy(&mut input.take(bytes), &mut io::sink())?;
-    if skipped < bytes { Err(io::Error::other("the file is shorter than when it was last read")) } else { Ok(()) }
-}
-
-/// The first bytes, and an input that still has them: as many as are available at once, but enough to recognise a kind
-/// of file.
-fn peek(mut input: Box<dyn Read + Send>) -> io::Result<(Vec<u8>, Box<dyn Read + Send>)> {
-    let mut head = vec![0; READ_BYTES];
-    let mut length = 0;
-    while length < SIGNATURE_BYTES {
-        match input.read(&mut head[length..]) {
-            Ok(0) => break,
-            Ok(read) => length += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
+    match unicode(bytes).unwrap_or(UTF_8).decode_with_bom_removal(bytes) {
+        (text, false) => Ok(text),
+        (_, true) => Err(1 + bytes.utf8_chunks().next().map_or(0, |chunk| chunk.valid().matches('\n').count())),
     }
-    head.truncate(length);
+}
+
+/// Whether a file begins with bytes that UTF-8 and code pages do not use for text.
+pub(crate) fn is_binary(head: &[u8]) -> bool {
+    head.iter().take(512).any(|byte| *byte < b'\t')
+}
+
+/// Appends the bytes that are available at once. Returns `false` at the end of the input.
+pub(crate) fn read_more(input: &mut Stream, head: &mut Vec<u8>) -> io::Result<bool> {
+    let mut chunk = vec![0; READ_BYTES];
+    let length = input.read(&mut chunk)?;
+    head.extend_from_slice(&chunk[..length]);
+    Ok(length > 0)
+}
+
+/// Returns the bytes that are available at once, and an input that still has them.
+fn peek(mut input: Stream) -> io::Result<(Vec<u8>, Stream)> {
+    let mut head = Vec::new();
+    while head.len() < SIGNATURE_BYTES && read_more(&mut input, &mut head)? {}
     Ok((head.clone(), Box::new(Cursor::new(head).chain(input))))
 }
 
-fn named(name: &str) -> Result<&'static Encoding, Refusal> {
-    Encoding::for_label(name.as_bytes()).ok_or_else(|| {
+fn named(label: &str) -> Result<&'static Encoding, Refusal> {
+    Encoding::for_label(label.as_bytes()).ok_or_else(|| {
         Refusal::with(
-            format!("unknown encoding `{name}`"),
+            format!("unknown encoding `{label}`"),
             "use a name such as utf-8, utf-16le, windows-1252 (Western Europe), windows-1251 (Cyrillic), shift_jis, gb18030",
         )
     })
 }
 
 fn refuse_binary(head: &[u8]) -> Result<(), Refusal> {
-    let is_aof =
-        |signature: &[u8]| signature != b"*" || head.get(1).is_some_and(u8::is_ascii_digit) && head.contains(&b'$');
-    let known = SIGNATURES.iter().find(|(signature, ..)| head.starts_with(signature) && is_aof(signature));
-    known.map_or(Ok(()), |(_, what, next)| {
-        Err(Refusal::with(format!("the input is {what}, which is not supported"), *next))
-    })
+    match infer::get(head) {
+        _ if !is_binary(head) => Ok(()),
+        _ if head.starts_with(b"REDIS") || head.starts_with(b"VALKEY") => Err(Refusal::with(
+            "the input is a Redis snapshot (RDB), which is not supported",
+            "serve it with `redis-server --bind 127.0.0.1 --port 6390 --save '' --dir DIRECTORY --dbfilename dump.rdb` \
+             (or valkey-server), then run `quorate kv load redis://127.0.0.1:6390`",
+        )),
+        Some(kind) if unicode(head).is_none() => Err(Refusal::with(
+            format!("the input is a .{} file, which is not supported", kind.extension()),
+            "save an Excel sheet as \"CSV UTF-8\"; unpack or convert other files, and pipe them into `quorate kv load -`",
+        )),
+        _ => Ok(()),
+    }
 }
 
-/// Text that begins with two ASCII characters of two bytes each: no other encoding has such zeros.
-fn utf_16_without_mark(head: &[u8]) -> Option<&'static Encoding> {
+/// The encoding that a byte order mark declares, or that the zeros of two ASCII characters in UTF-16 show.
+fn unicode(head: &[u8]) -> Option<&'static Encoding> {
     match head {
-        [a, 0, b, 0, ..] if *a != 0 && *b != 0 => Some(UTF_16LE),
-        [0, a, 0, b, ..] if *a != 0 && *b != 0 => Some(UTF_16BE),
-        _ => None,
+        [1..=127, 0, 1..=127, 0, ..] => Some(UTF_16LE),
+        [0, 1..=127, 0, 1..=127, ..] => Some(UTF_16BE),
+        _ => Encoding::for_bom(head).map(|(encoding, _)| encoding),
     }
 }
 
-/// Reads another encoding as UTF-8.
-struct Transcoder<R> {
-    input: BufReader<R>,
-    decoder: Decoder,
-    /// The user has not named the encoding.
-    is_guess: bool,
-    out: Vec<u8>,
-    at: usize,
-    is_over: bool,
+/// Whether text reads the same in windows-1252, which Excel writes in Western Europe and America, as in its most likely
+/// encoding. Guesses among the other code pages are not reliable enough to store data by them.
+fn is_western(head: &[u8]) -> bool {
+    let is_foreign = |bytes: &[u8]| {
+        let is_in_word = bytes[1] == DOS_O_UMLAUT && bytes[2].is_ascii_alphabetic();
+        bytes[0].is_ascii_alphabetic() && (FOREIGN_LETTERS.contains(&bytes[1]) || is_in_word)
+    };
+    let lacks_evidence = head.iter().all(|byte| byte.is_ascii() || FOREIGN_LETTERS.contains(byte));
+    if lacks_evidence || has_utf_8(head) || is_binary(head) || head.windows(3).any(is_foreign) {
+        return false;
+    }
+    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+    detector.feed(head, false);
+    let guess = detector.guess(None, Utf8Detection::Allow);
+    // In a short text, "ï" and "ì" look like ISO-8859-4, which no spreadsheet writes.
+    guess == ISO_8859_4 || guess.decode(head).0 == WINDOWS_1252.decode(head).0
 }
 
-impl<R: Read> Read for Transcoder<R> {
+/// Whether text contains a non-ASCII character in UTF-8.
+fn has_utf_8(text: &[u8]) -> bool {
+    // In windows-1252, "ß" before a closing quote looks like one of these.
+    let is_chance = |character: char| matches!(character, '\u{7c0}'..='\u{7ff}');
+    let mut characters = text.utf8_chunks().flat_map(|chunk| chunk.valid().chars());
+    characters.any(|character| !character.is_ascii() && !is_chance(character))
+}
+
+/// Fails at text that would otherwise be stored with the wrong characters.
+struct Checked<R> {
+    input: R,
+    is_wrong: fn(&[u8]) -> bool,
+    problem: String,
+}
+
+impl<R: Read> Read for Checked<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.out.len() && !self.is_over {
-            let chunk = self.input.fill_buf()?;
-            self.is_over = chunk.is_empty();
-            if self.is_guess && windows_1252::has_utf_8(chunk) {
-                return Err(io::Error::other(
-                    "the text starts in windows-1252 and continues in UTF-8; convert one part, or set a single \
-                     encoding with --encoding",
-                ));
-            }
-            let needed = self.decoder.max_utf8_buffer_length(chunk.len()).unwrap_or(chunk.len() * 4 + 16);
-            self.out.resize(needed, 0);
-            let (result, read, written, damaged) = self.decoder.decode_to_utf8(chunk, &mut self.out, self.is_over);
-            debug_assert_eq!(result, CoderResult::InputEmpty);
-            self.input.consume(read);
-            self.out.truncate(written);
-            self.at = 0;
-            if damaged {
-                let name = self.decoder.encoding().name();
-                return Err(io::Error::other(format!(
-                    "the text is not valid {name} throughout; specify its encoding with --encoding"
-                )));
-            }
-        }
-        let length = buffer.len().min(self.out.len() - self.at);
-        buffer[..length].copy_from_slice(&self.out[self.at..self.at + length]);
-        self.at += length;
-        Ok(length)
+        let length = self.input.read(buffer)?;
+        if (self.is_wrong)(&buffer[..length]) { Err(io::Error::other(self.problem.clone())) } else { Ok(length) }
     }
-}
-
-/// Whether a frame of zstd begins here, or a skippable one, as parallel compressors write them.
-fn is_zstd(head: &[u8]) -> bool {
-    head.starts_with(b"\x28\xb5\x2f\xfd") || head.len() >= 4 && head[0] & 0xf0 == 0x50 && head[1..4] == *b"\x2a\x4d\x18"
 }

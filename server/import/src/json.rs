@@ -5,32 +5,12 @@ use std::{borrow::Cow, fmt};
 
 use serde::{
     Deserialize, Deserializer,
-    de::{MapAccess, Visitor},
+    de::{IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
 /// The fields of an object, in their order.
 pub(crate) type Members<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
-
-/// Maximum nesting depth. DynamoDB allows 32 levels, which take 66 in its JSON format. The limit is needed because
-/// conversions recurse, and reparse each level.
-pub(crate) const DEPTH_MAX: usize = 256;
-
-/// Checks the nesting depth against the limit, in a single pass.
-pub(crate) fn check_depth(text: &[u8]) -> Result<(), String> {
-    let (mut depth, mut at) = (0_usize, 0);
-    while let Some(byte) = text.get(at) {
-        match byte {
-            b'{' | b'[' if depth == DEPTH_MAX => return Err(format!("it is nested more than {DEPTH_MAX} levels deep")),
-            b'{' | b'[' => depth += 1,
-            b'}' | b']' => depth = depth.saturating_sub(1),
-            b'"' => at += string_length(&text[at..]).unwrap_or(text.len()) - 1,
-            _ => {}
-        }
-        at += 1;
-    }
-    Ok(())
-}
 
 /// Normalizes a decimal number to JSON syntax: no plus sign, leading zeros or bare decimal point. Its digits are
 /// preserved.
@@ -49,32 +29,34 @@ pub(crate) fn number(text: &str) -> Result<String, String> {
 
 /// Reads the fields of an object. Other values are an error.
 pub(crate) fn members(text: &[u8]) -> Result<Members<'_>, serde_json::Error> {
-    serde_json::from_slice::<Object<'_>>(text).map(|object| object.0)
+    serde_json::from_slice(text).map(|Object(members)| members)
 }
 
-struct Object<'a>(Members<'a>);
+/// An object whose fields keep their order.
+pub(crate) struct Object<'a, V>(pub(crate) Vec<(Cow<'a, str>, V)>);
 
 /// A field name, borrowed from the input unless it has escapes.
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-impl<'de: 'a, 'a> Deserialize<'de> for Object<'a> {
+impl<'de: 'a, 'a, V: Deserialize<'de>> Deserialize<'de> for Object<'a, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Fields;
-        impl<'de> Visitor<'de> for Fields {
-            type Value = Members<'de>;
-            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                formatter.write_str("an object, such as {\"key\":\"ann\",\"value\":\"text\"}")
-            }
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-                let mut members = Vec::new();
-                while let Some((Name(name), value)) = map.next_entry()? {
-                    members.push((name, value));
-                }
-                Ok(members)
-            }
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de: 'a, 'a, V: Deserialize<'de>> Visitor<'de> for Object<'a, V> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object, such as {\"key\":\"ann\",\"value\":\"text\"}")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((Name(name), value)) = map.next_entry()? {
+            self.0.push((name, value));
         }
-        deserializer.deserialize_map(Fields).map(Object)
+        Ok(self)
     }
 }
 
@@ -96,19 +78,13 @@ pub(crate) fn text(raw: &RawValue) -> Result<String, String> {
 pub(crate) fn compact(json: &str) -> Result<String, String> {
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
-    while let Some(at) = rest.find(|character: char| character == '"' || character.is_ascii_whitespace()) {
-        out.push_str(&rest[..at]);
-        if !rest[at..].starts_with('"') {
-            rest = &rest[at + 1..];
-            continue;
-        }
-        let length = string_length(&rest.as_bytes()[at..]).ok_or("unterminated string")?;
-        let (quoted, after) = rest[at..].split_at(length);
-        let plain: String = serde_json::from_str(quoted).map_err(|error| format!("malformed string: {error}"))?;
-        out.push_str(&quote(&plain));
-        rest = after;
+    while let Some(at) = rest.find('"') {
+        out.extend(rest[..at].split_ascii_whitespace());
+        let (string, after): (String, _) = split_first(&rest.as_bytes()[at..]).ok_or("malformed string")?;
+        out.push_str(&quote(&string));
+        rest = &rest[rest.len() - after.len()..];
     }
-    out.push_str(rest);
+    out.extend(rest.split_ascii_whitespace());
     Ok(out)
 }
 
@@ -116,68 +92,42 @@ pub(crate) fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// The length of the string that begins here, quotes included.
-fn string_length(text: &[u8]) -> Option<usize> {
-    let mut at = 1;
-    loop {
-        match text.get(at)? {
-            b'"' => return Some(at + 1),
-            b'\\' => at += 2,
-            _ => at += 1,
-        }
-    }
-}
-
-/// What is known of an object that may not have been read to its end.
+/// What is known of an object that may be cut off, or malformed further on.
 #[derive(Debug, Default)]
-pub(crate) struct Outline {
-    /// Its fields so far, each with the offset of the first byte of its value.
-    pub(crate) fields: Vec<(String, usize)>,
-    /// The offset of the byte after it, if it ends.
-    pub(crate) end: Option<usize>,
-    pub(crate) has_lines: bool,
+pub(crate) struct Outline<'a> {
+    /// Its fields so far, each with the text from its value on.
+    pub(crate) fields: Vec<(String, &'a [u8])>,
+    /// The text after the object, if it ends.
+    pub(crate) after: Option<&'a [u8]>,
 }
 
-impl Outline {
-    /// Reads the object that begins with the first byte of `text`. Its values are skipped, not checked.
-    pub(crate) fn of(text: &[u8]) -> Self {
+impl<'a> Outline<'a> {
+    /// Reads the object with which `text` begins. Other values have no fields.
+    pub(crate) fn of(text: &'a [u8]) -> Self {
         let mut outline = Self::default();
-        let (mut depth, mut at) = (0_usize, 0);
-        let mut name: Option<String> = None;
-        while let Some(byte) = text.get(at) {
-            match byte {
-                b'{' | b'[' => depth += 1,
-                b'}' | b']' => {
-                    depth = depth.saturating_sub(1);
-                    if depth == 0 {
-                        outline.end = Some(at + 1);
-                        return outline;
-                    }
-                }
-                b'"' => {
-                    let Some(length) = string_length(&text[at..]) else { return outline };
-                    if depth == 1 {
-                        name = serde_json::from_slice(&text[at..at + length]).ok();
-                    }
-                    at += length;
-                    continue;
-                }
-                b':' if depth == 1 => {
-                    let value = text[at + 1..].iter().position(|byte| !byte.is_ascii_whitespace());
-                    if let (Some(name), Some(value)) = (name.take(), value) {
-                        outline.fields.push((name, at + 1 + value));
-                    }
-                }
-                b'\n' => outline.has_lines = true,
-                _ => {}
-            }
-            at += 1;
-        }
+        outline.after = outline.read_fields(text);
         outline
     }
 
+    fn read_fields(&mut self, text: &'a [u8]) -> Option<&'a [u8]> {
+        let mut rest = after_sign(text, b"{")?;
+        while !rest.starts_with(b"}") {
+            let (name, after) = split_first(rest)?;
+            let value = after_sign(after, b":")?;
+            self.fields.push((name, value));
+            let (IgnoredAny, after) = split_first(value)?;
+            rest = after_sign(after, b",").unwrap_or(after.trim_ascii_start());
+        }
+        Some(&rest[1..])
+    }
+
+    /// The text from the value of a field on.
+    pub(crate) fn field(&self, name: &str) -> Option<&'a [u8]> {
+        self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| *value)
+    }
+
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.fields.iter().any(|(field, _)| field == name)
+        self.field(name).is_some()
     }
 
     /// The first few of its fields, for messages.
@@ -186,6 +136,17 @@ impl Outline {
         let more = if self.fields.len() > names.len() { ", …" } else { "" };
         format!("{}{more}", names.join(", "))
     }
+}
+
+/// The text after a punctuation mark and the white space around it.
+pub(crate) fn after_sign<'a>(text: &'a [u8], sign: &[u8]) -> Option<&'a [u8]> {
+    text.trim_ascii_start().strip_prefix(sign).map(<[u8]>::trim_ascii_start)
+}
+
+/// Parses the value with which `text` begins, and returns it with the rest.
+fn split_first<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Option<(T, &'a [u8])> {
+    let mut values = serde_json::Deserializer::from_slice(text).into_iter();
+    Some((values.next()?.ok()?, &text[values.byte_offset()..]))
 }
 
 #[cfg(test)]
@@ -210,9 +171,9 @@ mod tests {
     fn an_outline_knows_fields_and_end() {
         let text = br#"{"a":{"x":"}"},"b" : [1]} {"#;
         let outline = Outline::of(text);
-        assert_eq!(outline.fields, [("a".to_owned(), 5), ("b".to_owned(), 21)]);
-        assert_eq!(outline.end, Some(25));
+        assert_eq!(outline.fields, [("a".to_owned(), &text[5..]), ("b".to_owned(), &text[21..])]);
+        assert_eq!(outline.after, Some(&text[25..]));
         let cut = Outline::of(&text[..10]);
-        assert!(cut.has("a") && cut.end.is_none());
+        assert!(cut.has("a") && cut.after.is_none());
     }
 }

@@ -2,13 +2,15 @@
 //! across several lines, one object whose field names are the keys, or a table such as CSV. Any other file gets a
 //! single error, however many lines it has.
 
+use serde::de::IgnoredAny;
+
 use crate::{
-    GROUP_ADVICE, Options, Position, Refusal, decode,
+    GROUP_ADVICE, Options, Refusal, decode, dynamodb,
     elements::Container,
     exports,
-    json::Outline,
+    json::{Outline, after_sign},
     record::{self, RECORD_FIELDS, Record},
-    table::{self, Columns},
+    table::{self, Header},
 };
 
 /// An object that does not end within the examined bytes is treated as a map of keys to values if it has this many
@@ -18,70 +20,67 @@ const FIELDS_OF_A_MAP: usize = 64;
 /// Number of lines searched for a record if the first line is not a record.
 const LINES_TRIED: usize = 100;
 
-/// Commands that identify a file as a redis-cli script.
-const REDIS_COMMANDS: [&[u8]; 5] = [b"SELECT ", b"SET ", b"HSET ", b"HMSET ", b"RPUSH "];
+/// The beginnings of a redis-cli script and of an append-only file.
+const REDIS_COMMANDS: [&str; 7] = ["SELECT ", "SET ", "HSET ", "HMSET ", "RPUSH ", "*2\r\n$", "*3\r\n$"];
 
 /// Prefixes of comment lines.
 const COMMENT_MARKS: [&[u8]; 4] = [b"#", b"//", b"--", b";"];
 
-/// The position of a tar archive's signature.
-const TAR: (usize, &[u8]) = (257, b"ustar");
-
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum Layout {
     Lines,
     /// Objects or fields that are not separated by lines.
     Elements(Container),
-    Table(Columns),
+    Table(Header),
 }
 
-pub(crate) struct TextHead<'a> {
-    pub(crate) text: &'a [u8],
-    pub(crate) is_all: bool,
-    /// True if no more text will be read for detection.
-    pub(crate) is_enough: bool,
-}
+impl Layout {
+    /// Returns the layout of an input that begins with `text`, and the part of the text in which it applies.
+    pub(crate) fn of<'a>(mut text: &'a [u8], options: &Options) -> Result<(Self, &'a [u8]), Refusal> {
+        // Tools that convert a text with a byte order mark often add another one.
+        while let Some(rest) = text.strip_prefix("\u{feff}".as_bytes()) {
+            text = rest;
+        }
+        if text.trim_ascii().is_empty() {
+            return Ok((Self::Lines, text));
+        }
+        let mut body = text;
+        while let Some(rest) = after_comment(body) {
+            body = rest;
+        }
+        let layout = match body.trim_ascii_start() {
+            json @ [b'{', ..] => object(json, options)?,
+            json @ [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [b'{' | b']', ..]) => {
+                check_list(json, options)?;
+                Self::Elements(Container::Array)
+            }
+            _ => {
+                // A header such as `#id,name` looks like a comment.
+                for start in [text, body] {
+                    if let Some(header) = Header::find(start, options)? {
+                        return Ok((Self::Table(header), start));
+                    }
+                }
+                // Other lines above lines of JSON are refused one by one.
+                if !has_record_line(body, options) || decode::is_binary(body) {
+                    return Err(unknown(if body.trim_ascii().is_empty() { text } else { body }, options));
+                }
+                Self::Lines
+            }
+        };
+        Ok((layout, body))
+    }
 
-type Recognised = Result<Option<(Layout, Position)>, Refusal>;
-
-/// Returns the layout and the earliest position of the first record; `None` if more text is needed.
-pub(crate) fn of(seen: &TextHead<'_>, options: &Options) -> Recognised {
-    match seen.text.iter().position(|byte| !byte.is_ascii_whitespace()) {
-        None if seen.is_all || seen.is_enough => lines(),
-        None => Ok(None),
-        Some(at) => match seen.text[at] {
-            b'{' => object(seen, at, options),
-            b'[' => array(seen, at, options),
-            _ => table::header(seen, options),
-        },
+    /// Its name, unless it is the usual layout.
+    pub(crate) fn name(&self) -> Option<String> {
+        match self {
+            Self::Lines => None,
+            Self::Elements(Container::Sequence) => Some("multi-line objects".into()),
+            Self::Elements(Container::Array | Container::Field(_)) => Some("an array of objects".into()),
+            Self::Elements(Container::Object) => Some("one object whose field names are the keys".into()),
+            Self::Table(header) => Some(header.name()),
+        }
     }
-}
-
-/// Detects the layout of a text that begins with neither a record nor a header. Comments are skipped; other lines above
-/// lines of JSON are refused one by one. If no records follow, the result is `refusal`.
-pub(crate) fn below_preamble(seen: &TextHead<'_>, options: &Options, refusal: Refusal) -> Recognised {
-    if no_text(seen.text).is_some() {
-        return Err(refusal);
-    }
-    let may_grow = !seen.is_all && !seen.is_enough;
-    let mut rest = seen.text;
-    while let Some(after) = after_comment(rest) {
-        rest = after;
-    }
-    let comments = &seen.text[..seen.text.len() - rest.len()];
-    if rest.trim_ascii().is_empty() {
-        return if may_grow { Ok(None) } else { Err(refusal) };
-    }
-    if !comments.is_empty() {
-        let found = of(&TextHead { text: rest, ..*seen }, options)?;
-        return Ok(found.map(|(layout, Position { line, end_offset })| {
-            (layout, Position { line: line + line_feeds(comments), end_offset: end_offset + comments.len() as u64 })
-        }));
-    }
-    if has_record_line(rest, options) {
-        return lines();
-    }
-    if may_grow && line_feeds(rest) < LINES_TRIED as u64 { Ok(None) } else { Err(refusal) }
 }
 
 /// The text after the comment with which it begins, if it does.
@@ -97,194 +96,103 @@ fn after_comment(text: &[u8]) -> Option<&[u8]> {
     Some(&text[end.unwrap_or(text.len())..])
 }
 
-fn line_feeds(text: &[u8]) -> u64 {
-    text.iter().filter(|byte| **byte == b'\n').count() as u64
-}
-
-impl Layout {
-    /// Its name, unless it is the usual layout.
-    pub(crate) fn name(&self) -> Option<String> {
-        match self {
-            Self::Lines => None,
-            Self::Elements(Container::Sequence) => Some("multi-line objects".into()),
-            Self::Elements(Container::Array | Container::Field) => Some("an array of objects".into()),
-            Self::Elements(Container::Object) => Some("one object whose field names are the keys".into()),
-            Self::Table(columns) => Some(columns.name()),
-        }
-    }
-}
-
-fn lines() -> Recognised {
-    Ok(Some((Layout::Lines, Position::default())))
-}
-
-/// Elements of a container, the first of which begins after `at`.
-fn elements(text: &[u8], at: usize, container: Container) -> Recognised {
-    let line = 1 + line_feeds(&text[..at]);
-    Ok(Some((Layout::Elements(container), Position { line, end_offset: at as u64 })))
-}
-
-fn object(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
-    let text = &seen.text[at..];
+/// The layout of a text that begins with an object.
+fn object(text: &[u8], options: &Options) -> Result<Layout, Refusal> {
     let outline = Outline::of(text);
-    let is_open = outline.end.is_none() && !seen.is_all && !seen.is_enough;
-    let is_alone = outline.end.is_none_or(|end| text[end..].trim_ascii().is_empty());
-    // A record, such as an order, can have `Items` of its own.
-    let is_first_record = !is_alone && is_own(&outline, options) && !outline.has("ScannedCount");
-    // `etcdctl` and the AWS command line write the records into a field.
-    let list = outline.fields.iter().find(|(name, _)| name == "kvs" && outline.has("header") || name == "Items");
-    if let Some((_, value)) = list.filter(|(_, value)| text[*value] == b'[' && !is_first_record) {
-        return match first_object(text, *value + 1) {
-            First::Object(first) => {
-                check_item(&text[first..], options)?;
-                elements(seen.text, at + value + 1, Container::Field)
-            }
-            First::Unseen if is_open => Ok(None),
-            First::Unseen | First::Other => elements(seen.text, at + value + 1, Container::Field),
+    let is_alone = outline.after.is_none_or(|after| after.trim_ascii().is_empty());
+    // A record, such as an order, can have lists of its own.
+    let is_page = !is_record(&outline, options) || outline.has("ScannedCount");
+    // `etcdctl` and the AWS command line write the records into a field, which may be empty.
+    let is_list = |(name, value): &&(String, &[u8])| match name == "Items" || name == "kvs" && outline.has("header") {
+        true => value.starts_with(b"["),
+        false => is_alone && holds_records(value, options),
+    };
+    if let Some((name, list)) = outline.fields.iter().find(is_list).filter(|_| is_page) {
+        check_list(list, options)?;
+        return Ok(Layout::Elements(Container::Field(name.clone())));
+    }
+    check_item(&outline, options)?;
+    // A first line that is no record spoils no other. The inner lines of a well-formed object are no records.
+    let first_line = only_on_its_line(text, &outline);
+    if (first_line.is_some() || outline.after.is_none()) && has_record_line(text, &Options::default()) {
+        return check_lines(first_line.unwrap_or_default(), text, options).map(|()| Layout::Lines);
+    }
+    if options.key_field.is_some() || is_record(&outline, options) {
+        return match first_line {
+            Some(first) => check_lines(first, text, options).map(|()| Layout::Lines),
+            None => Ok(Layout::Elements(Container::Sequence)),
         };
     }
-    let lists = if is_own(&outline, options) { Vec::new() } else { lists(text, &outline, options) };
-    if let Some((_, value)) = lists.first().filter(|_| is_alone) {
-        // Another list may follow, or another object.
-        if !seen.is_all && !seen.is_enough {
-            return Ok(None);
-        }
-        if lists.len() > 1 {
-            let names: Vec<&str> = lists.iter().take(6).map(|(name, _)| name.as_str()).collect();
-            return Err(Refusal::with(
-                format!("the input has {} lists of records: {}", lists.len(), names.join(", ")),
-                format!("load each list separately: jq -c '.[\"{}\"][]' FILE | quorate kv load -", names[0]),
-            ));
-        }
-        if let First::Object(first) = first_object(text, *value + 1) {
-            check_item(&text[first..], options)?;
-        }
-        return elements(seen.text, at + value + 1, Container::Field);
-    }
-    if is_record(&outline, options) || exports::item_attributes(text, &outline).is_some() {
-        if outline.end.is_some() {
-            check_item(text, options)?;
-        }
-        let follows =
-            outline.end.and_then(|end| text[end..].iter().find(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b',')));
-        return match (outline.end, follows) {
-            (Some(end), Some(b'\n')) if !outline.has_lines => lines_like(&text[..end], seen, text, options),
-            (Some(end), None) if !outline.has_lines && (seen.is_all || seen.is_enough) => {
-                lines_like(&text[..end], seen, text, options)
-            }
-            (Some(_), None) if !outline.has_lines => Ok(None),
-            (Some(_), _) if !has_plain_record_line(text) => elements(seen.text, at, Container::Sequence),
-            (None, _) if is_open => Ok(None),
-            (None, _) if outline.has_lines && !has_plain_record_line(text) => {
-                elements(seen.text, at, Container::Sequence)
-            }
-            _ => lines(),
-        };
-    }
-    if has_plain_record_line(text) {
-        return lines();
-    }
-    let is_header_of_etcd = |name: &str, value: usize| name == "header" && Outline::of(&text[value..]).has("revision");
-    if outline.end.is_some() && outline.fields.first().is_some_and(|(name, value)| is_header_of_etcd(name, *value)) {
+    let first_value = Outline::of(outline.fields.first().map_or(&[], |(_, value)| value));
+    if outline.has("header") && first_value.has("revision") {
         return Err(Refusal::new("the input is an etcd response without any keys"));
     }
-    if outline.fields.first().is_some_and(|(_, value)| exports::is_typed_value_of_redis(&text[*value..])) {
+    if exports::is_typed_value_of_redis(&first_value) {
         return Err(Refusal::with(
             "the input is a Redis export (redis-dump-load) with type information around the values",
             "jq -c 'to_entries[] | {key, value: .value.value}' FILE | quorate kv load -",
         ));
     }
-    let follows = outline.end.and_then(|end| text[end..].iter().find(|byte| !byte.is_ascii_whitespace()));
-    let has_names = |end: usize| !outline.fields.is_empty() || text[1..end - 1].trim_ascii().is_empty();
-    match (outline.end, follows) {
-        (Some(_), Some(_)) => Err(unknown_fields(&outline)),
-        (Some(end), None) if !has_names(end) => Err(unknown_fields(&outline)),
-        (Some(_), None) if seen.is_all || seen.is_enough => elements(seen.text, at + 1, Container::Object),
-        (None, _) if outline.fields.len() > FIELDS_OF_A_MAP => elements(seen.text, at + 1, Container::Object),
-        (None, _) if seen.is_all => {
-            Err(Refusal::new("the first object is truncated, or is missing a quote or bracket"))
+    if is_alone && (outline.after.is_some() || outline.fields.len() > FIELDS_OF_A_MAP) {
+        return Ok(Layout::Elements(Container::Object));
+    }
+    match serde_json::from_slice::<IgnoredAny>(text) {
+        Err(error) if is_alone && !outline.fields.is_empty() => {
+            Err(Refusal::new(format!("the first object is truncated, malformed or too large: {error}")))
         }
-        (None, _) if seen.is_enough => Err(unknown_fields(&outline)),
-        _ => Ok(None),
+        _ => Err(unknown_fields(&outline)),
     }
 }
 
-fn array(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
-    let first = match first_object(seen.text, at + 1) {
-        First::Unseen if !seen.is_all && !seen.is_enough => return Ok(None),
-        First::Unseen => return Err(Refusal::new("the input ends after its opening bracket")),
-        First::Other if seen.text[at + 1..].trim_ascii_start().starts_with(b"]") => {
-            return elements(seen.text, at + 1, Container::Array);
-        }
-        First::Other => {
-            let refusal = Refusal::with(
-                format!("the first line is `{}`, but records must be objects, not arrays", excerpt(seen.text)),
-                "convert them to objects: jq -c '{key: .[0], value: .[1]}' FILE | quorate kv load -",
-            );
-            // It may be a line of a log, such as `[INFO] done`.
-            return below_preamble(seen, options, refusal);
-        }
-        First::Object(first) => &seen.text[first..],
+/// The first line, if it is one object, well-formed or not. A long one may be cut off.
+fn only_on_its_line<'a>(text: &'a [u8], outline: &Outline<'_>) -> Option<&'a [u8]> {
+    let line = lines(text).next()?;
+    let is_one = match outline.after {
+        Some(after) => text.len() - after.len() == line.len(),
+        None => line.ends_with(b"}") || !text.contains(&b'\n'),
     };
-    let outline = Outline::of(first);
-    if outline.end.is_none() && !seen.is_all && !seen.is_enough && !is_record(&outline, options) {
-        return Ok(None);
-    }
-    check_item(first, options)?;
-    if is_record(&outline, options) || exports::item_attributes(first, &outline).is_some() {
-        elements(seen.text, at + 1, Container::Array)
-    } else {
-        Err(unknown_fields(&outline))
-    }
+    is_one.then_some(line)
 }
 
-enum First {
-    Object(usize),
-    Other,
-    Unseen,
+/// The first lines, without the commas that lines copied from an array have.
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let lines = text.split(|byte| *byte == b'\n').take(LINES_TRIED).map(<[u8]>::trim_ascii);
+    lines.map(|line| line.strip_suffix(b",").unwrap_or(line).trim_ascii())
 }
 
-/// Where the first element of an array begins, if it is an object.
-fn first_object(text: &[u8], from: usize) -> First {
-    match text[from..].iter().position(|byte| !byte.is_ascii_whitespace()) {
-        None => First::Unseen,
-        Some(at) if text[from + at] == b'{' => First::Object(from + at),
-        Some(_) => First::Other,
-    }
+/// Whether one of the first lines has a complete record.
+pub(crate) fn has_record_line(text: &[u8], options: &Options) -> bool {
+    lines(text).any(|line| Record::read(line, options).is_ok())
 }
 
 /// Whether an object is a record, or an attempt at one, by the names of its fields.
-fn is_record(outline: &Outline, options: &Options) -> bool {
+fn is_record(outline: &Outline<'_>, options: &Options) -> bool {
     let is_record_field = |name: &str| RECORD_FIELDS.iter().any(|field| field.eq_ignore_ascii_case(name));
-    options.key_field.is_some()
-        || outline.fields.iter().any(|(name, _)| is_record_field(name))
-        || exports::is_export(outline)
+    match &options.key_field {
+        Some(key) => outline.has(key),
+        None => outline.fields.iter().any(|(name, _)| is_record_field(name)),
+    }
 }
 
-/// Whether an object is a record itself, and does not only contain some.
-fn is_own(outline: &Outline, options: &Options) -> bool {
-    options.key_field.as_ref().map_or_else(|| is_record(outline, options), |key| outline.has(key))
-}
-
-/// The fields of an object that hold lists of records, each with the offset of its list.
-fn lists<'a>(text: &[u8], outline: &'a Outline, options: &Options) -> Vec<&'a (String, usize)> {
-    let holds_records = |value: usize| match first_object(text, value + 1) {
-        First::Object(first) => text[value] == b'[' && is_listed(&text[first..], options),
-        First::Other | First::Unseen => false,
-    };
-    outline.fields.iter().filter(|(_, value)| holds_records(*value)).collect()
-}
-
-/// Whether an object shows that the list which contains it is one of records.
-pub(crate) fn is_listed(text: &[u8], options: &Options) -> bool {
-    let outline = Outline::of(text);
+/// Whether a value is a list of records, by its first element.
+pub(crate) fn holds_records(value: &[u8], options: &Options) -> bool {
+    let first = Outline::of(after_sign(value, b"[").unwrap_or_default());
     // DynamoDB's batches may begin with a key to delete.
-    is_own(&outline, options) || outline.has("DeleteRequest") || exports::item_attributes(text, &outline).is_some()
+    is_record(&first, options) || first.has("DeleteRequest") || dynamodb::attribute_names(&first).is_some()
+}
+
+/// Refuses a list whose first object needs an option.
+fn check_list(list: &[u8], options: &Options) -> Result<(), Refusal> {
+    let first = after_sign(list, b"[").unwrap_or_default();
+    let outline = Outline::of(first);
+    check_item(&outline, options)?;
+    let is_unknown = first.starts_with(b"{") && options.key_field.is_none() && !holds_records(list, options);
+    if is_unknown { Err(unknown_fields(&outline)) } else { Ok(()) }
 }
 
 /// An export of DynamoDB does not say which attribute of an item is its key.
-fn check_item(text: &[u8], options: &Options) -> Result<(), Refusal> {
-    match exports::item_attributes(text, &Outline::of(text)) {
+fn check_item(outline: &Outline<'_>, options: &Options) -> Result<(), Refusal> {
+    match dynamodb::attribute_names(outline) {
         Some(attributes) if options.key_field.is_none() => Err(Refusal::with(
             format!("the input is a DynamoDB export, which does not identify the key attribute: {attributes}"),
             "use --key-field PARTITION_KEY or, if the table has a sort key, --group-field PARTITION_KEY --key-field \
@@ -294,35 +202,18 @@ fn check_item(text: &[u8], options: &Options) -> Result<(), Refusal> {
     }
 }
 
-/// Whether one of the first lines has a complete record.
-fn has_record_line(text: &[u8], options: &Options) -> bool {
-    let mut lines = text.split(|byte| *byte == b'\n').take(LINES_TRIED);
-    lines.any(|line| Record::read(line.trim_ascii(), options).is_ok())
-}
-
-/// Like `has_record_line`, but ignores the user's options, so that the inner lines of a multi-line record are not
-/// mistaken for records. For the same reason, the common field names `counter`, `set` and `map` do not count.
-fn has_plain_record_line(text: &[u8]) -> bool {
-    let mut lines = text.split(|byte| *byte == b'\n').take(LINES_TRIED);
-    lines.any(|line| Record::parse(line.trim_ascii()).is_ok_and(|record| !record.is_readable))
-}
-
-/// One object per line. If neither the first line nor the next ones are records, they all have the same problem, which
-/// is reported once.
-fn lines_like(first: &[u8], seen: &TextHead<'_>, text: &[u8], options: &Options) -> Recognised {
-    let Err(reason) = Record::read(first, options) else { return lines() };
+/// If neither the first line nor the next ones are records, they all have the same problem, which is reported once.
+fn check_lines(first: &[u8], text: &[u8], options: &Options) -> Result<(), Refusal> {
+    let Err(reason) = Record::read(first, options) else { return Ok(()) };
+    let outline = Outline::of(first);
     // An invalid record in another store's format does not mean that all of them are invalid.
-    if has_record_line(text, options) || exports::is_read(first, options) {
-        return lines();
+    if outline.after.is_none() || has_record_line(text, options) || exports::is_read(first, options) {
+        return Ok(());
     }
-    if !seen.is_all && !seen.is_enough && text.iter().filter(|byte| **byte == b'\n').count() < LINES_TRIED {
-        return Ok(None);
-    }
-    if std::str::from_utf8(first).is_err() {
+    if str::from_utf8(first).is_err() {
         // The reason already names the option to use.
         return Err(Refusal::new(reason));
     }
-    let outline = Outline::of(first);
     let expiry = outline.fields.iter().map(|(name, _)| name).find(|name| record::is_time_to_live(name));
     let next = if let Some(name) = expiry.filter(|_| options.key_field.is_none() && outline.has("key")) {
         // Leaving it out is no advice: the values would never expire.
@@ -349,7 +240,7 @@ fn lines_like(first: &[u8], seen: &TextHead<'_>, text: &[u8], options: &Options)
     Err(Refusal::with(format!("the lines are not records: {}", reason.trim_start_matches("not a record: ")), next))
 }
 
-fn unknown_fields(outline: &Outline) -> Refusal {
+fn unknown_fields(outline: &Outline<'_>) -> Refusal {
     if outline.fields.is_empty() {
         return Refusal::with(
             "the input is not JSON: the field names of its first object are not in double quotes",
@@ -374,27 +265,35 @@ pub(crate) fn excerpt(text: &[u8]) -> String {
     if short.len() < line.len() { format!("{short}…") } else { short }
 }
 
-pub(crate) fn no_text(text: &[u8]) -> Option<Refusal> {
-    let (at, mark) = TAR;
-    if text.get(at..).is_some_and(|header| header.starts_with(mark)) {
-        return Some(Refusal::with("the input is a tar archive", "tar -xOf FILE | quorate kv load -"));
-    }
-    // No encoding of text has these bytes.
-    let has_controls = text.iter().take(512).any(|byte| *byte < b'\t');
-    has_controls.then(|| Refusal::new("the input is binary data in an unknown format"))
-}
-
 /// The error for text that is neither JSON nor a table with a known header.
-pub(crate) fn unknown(text: &[u8]) -> Refusal {
-    if std::str::from_utf8(&text[..text.len().min(4_096)]).is_err_and(|error| error.error_len().is_some()) {
+fn unknown(text: &[u8], options: &Options) -> Refusal {
+    let start = text.trim_ascii_start();
+    if decode::is_binary(text) {
+        return Refusal::with(
+            "the input is binary data in an unknown format, or text in UTF-32",
+            "convert it to JSON lines or CSV in UTF-8",
+        );
+    }
+    if str::from_utf8(&text[..text.len().min(4_096)]).is_err_and(|error| error.error_len().is_some()) {
         return Refusal::new(record::not_utf8(text));
     }
-    if REDIS_COMMANDS.iter().any(|command| text.trim_ascii_start().starts_with(command)) {
-        return Refusal::with("the input contains Redis commands", decode::REPLAY_ADVICE);
+    if REDIS_COMMANDS.iter().any(|command| start.starts_with(command.as_bytes())) {
+        return Refusal::with(
+            "the input contains Redis commands",
+            "replay it into an empty server with `redis-cli --pipe < FILE`, then run `quorate kv load redis://HOST:PORT`",
+        );
     }
-    Refusal::with(
-        format!("the input holds no records; its first line is `{}`", excerpt(text)),
-        "use JSON lines such as {\"key\":\"ann\",\"value\":\"text\"}, or a table whose header has the columns key \
-         and value",
-    )
+    if start.starts_with(b"[") {
+        return Refusal::with(
+            format!("the first line is `{}`, but records must be objects, not arrays", excerpt(text)),
+            "convert them to objects: jq -c '{key: .[0], value: .[1]}' FILE | quorate kv load -",
+        );
+    }
+    table::without_header(text, options).unwrap_or_else(|| {
+        Refusal::with(
+            format!("the input holds no records; its first line is `{}`", excerpt(text)),
+            "use JSON lines such as {\"key\":\"ann\",\"value\":\"text\"}, or a table whose header has the columns key \
+             and value",
+        )
+    })
 }

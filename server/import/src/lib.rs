@@ -7,13 +7,16 @@
 //! whichever store exported it. Everything streams: memory holds only one record and the start of the file. [`live`]
 //! reads the same records from a running Redis.
 //!
-//! Nothing is guessed except the windows-1252 encoding, and only when the text is unambiguous ([`windows_1252`]). If a
+//! Nothing is guessed except the windows-1252 encoding, and the user is told of that. If a
 //! file can be read in two ways, reading ends with a [`Refusal`] that names the option or change that resolves the
 //! ambiguity. A file without records gets one error, not one for each line.
 
 mod clock;
+mod columns;
+mod cursor;
 mod decode;
 mod dump_mark;
+mod dynamodb;
 mod elements;
 mod exports;
 mod input;
@@ -24,16 +27,16 @@ pub mod live;
 pub mod proxy_value;
 pub mod readable;
 mod record;
+mod rows;
 mod sort_key;
 mod table;
-mod windows_1252;
 
 use std::io;
 
 pub use clock::use_clock;
 pub use decode::text;
 pub use dump_mark::DumpMark;
-pub use input::{Input, Records};
+pub use input::Input;
 pub use record::{Record, Value, decode_base64};
 
 /// Maximum length of a record in a file. It fits a key with the largest allowed values (4 MiB in total, or one value of

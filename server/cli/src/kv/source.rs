@@ -16,7 +16,7 @@ use std::{
 
 use clap::Args;
 use dynamo::ident::BUCKET_DEFAULT;
-use import::{Input, Line, Options, Origin, Position, Records, Refusal, live::is_url};
+use import::{Input, Line, Options, Origin, Position, Refusal, live::is_url};
 use tokio::{
     runtime::Handle,
     sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc},
@@ -52,7 +52,7 @@ const NOTES_MAX: usize = 10;
 #[derive(Debug, Default, Args)]
 pub(super) struct Files {
     /// Input files in JSON, CSV or TSV, optionally compressed with gzip or zstd; - for standard input. Or one
-    /// redis:// or rediss:// URL.
+    /// redis://, rediss:// or unix:// URL.
     #[arg(value_name = "FILE", required = true)]
     pub(super) files: Vec<PathBuf>,
 
@@ -163,7 +163,7 @@ impl Files {
         match self.files.iter().filter_map(|path| path.to_str()).find(|text| is_url(text)) {
             None if self.redis == RedisOptions::default() => self.check().map(|()| None),
             None => Err(CommandError::usage(
-                "--prefix, --for-proxy, --hash-strings, --*-lists and --redis-* need a redis:// URL as the input",
+                "--prefix, --for-proxy, --hash-numbers, --*-lists and --redis-* need a redis:// URL as the input",
             )),
             Some(url)
                 if self.files.len() == 1
@@ -193,7 +193,7 @@ impl Files {
             let metadata = fs::metadata(path).map_err(|error| match path.to_string_lossy().split_once("://") {
                 // The rest may contain a password.
                 Some((scheme, _)) => CommandError::file("read", Path::new(&format!("{scheme}://...")), &error)
-                    .next("name a file, or a redis:// or rediss:// URL"),
+                    .next("name a file, or a redis://, rediss:// or unix:// URL"),
                 None => CommandError::file("read", path, &error),
             })?;
             if metadata.is_dir() {
@@ -344,18 +344,18 @@ impl Sink {
 }
 
 /// Opens an input and detects its format. Also returns the number of bytes, if that is known.
-fn open_records(path: &Path, options: &Options) -> Result<(Records, Option<u64>), CommandError> {
+fn open_records(path: &Path, options: &Options) -> Result<(Input, Option<u64>), CommandError> {
     let (input, length): (Box<dyn Read + Send>, _) = match path == Path::new("-") {
         true => (Box::new(io::stdin()), None),
         false => open(path).map(|(file, length)| (Box::new(file) as Box<dyn Read + Send>, length))?,
     };
     let input = Input::open(input, options).map_err(|refusal| refused(path, refusal))?;
-    if let Some(note) = input.plan().note() {
+    if let Some(note) = &input.note {
         eprintln!("note: {} is read as {note}", describe(path).display());
     }
     // Offsets in decoded text say nothing about how much of the file is left.
-    let length = length.filter(|_| input.plan().is_plain());
-    Ok((input.records().map_err(|refusal| refused(path, refusal))?, length))
+    let length = length.filter(|_| input.is_plain);
+    Ok((input, length))
 }
 
 /// Opens a file; also returns its length, unless it is a pipe.

@@ -70,11 +70,11 @@ fn a_number_becomes_valid_json_or_is_refused() {
 fn deep_nesting_and_huge_values_are_refused() {
     let nested =
         |levels| attribute(&[r#"{"L":["#.repeat(levels), r#"{"S":"[{"}"#.into(), "]}".repeat(levels)].concat());
-    assert!(nested(127).is_ok());
-    assert!([128, 100_000].map(nested).iter().all(|it| it.as_ref().unwrap_err().contains("nested")));
+    assert!(nested(32).is_ok());
+    assert!([128, 100_000].map(nested).iter().all(|it| it.as_ref().unwrap_err().contains("recursion limit")));
     let wrapped = [r#"{"PutRequest":"#.repeat(100_000), "1".into(), "}".repeat(100_000)].concat();
-    assert!(read(&wrapped, Some("id"), None).unwrap_err().contains("nested"));
-    assert_eq!(super::item_attributes(wrapped.as_bytes(), &super::Outline::of(wrapped.as_bytes())), None);
+    assert!(read(&wrapped, Some("id"), None).unwrap_err().contains("malformed"));
+    assert_eq!(crate::dynamodb::attribute_names(&super::Outline::of(wrapped.as_bytes())), None);
     let sized = |bytes| Record::checked(None, "k".into(), vec![vec![0; bytes].into()]).is_ok();
     assert_eq!([16 << 20, (16 << 20) + 1].map(sized), [true, false]);
 }

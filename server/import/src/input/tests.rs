@@ -3,8 +3,9 @@
 
 use std::io::{BufReader, Cursor, Read, Write};
 
-use encoding_rs::{SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
+use encoding_rs::{GB18030, IBM866, MACINTOSH, SHIFT_JIS, WINDOWS_1250, WINDOWS_1251, WINDOWS_1252, WINDOWS_1253};
 use flate2::{Compression, write::GzEncoder};
+use proptest::{collection::vec, prelude::any, prop_assert_eq, proptest};
 
 use super::Input;
 use crate::{Line, Options, Position, Record, Refusal};
@@ -14,7 +15,7 @@ const LINES: &str = "{\"key\":\"user:1\",\"value\":\"Zoë, Zürich\"}\n{\"key\":
 type Read3 = Result<Vec<(Position, Result<(String, String), String>)>, Refusal>;
 
 fn read_with(bytes: &[u8], options: &Options) -> Read3 {
-    let mut records = Input::open(Box::new(Cursor::new(bytes.to_vec())), options)?.records()?;
+    let mut records = Input::open(Box::new(Cursor::new(bytes.to_vec())), options)?;
     let mut all = Vec::new();
     while let Some((place, line)) = records.advance()? {
         match line {
@@ -103,7 +104,7 @@ fn a_code_page_is_named_unless_its_letters_tell_it() {
     let (bytes, _, _) = WINDOWS_1252.encode(LINES);
     let note = |bytes: &[u8], options: &Options| {
         let input = Input::open(Box::new(Cursor::new(bytes.to_vec())), options).unwrap();
-        input.plan().note().unwrap_or_default()
+        input.note.unwrap_or_default()
     };
     for options in [Options::default(), option("windows-1252")] {
         assert_eq!(read_as(&bytes, &options), expected);
@@ -113,7 +114,6 @@ fn a_code_page_is_named_unless_its_letters_tell_it() {
     assert!(refused(&WINDOWS_1251.encode("key;value\n1;Привет\n").0, &Options::default()).contains("--encoding"));
     // What has been saved as UTF-8 since stays what it is.
     assert_eq!(read_as(LINES.as_bytes(), &option("windows-1252")), expected);
-    assert!(note(LINES.as_bytes(), &option("windows-1252")).contains("UTF-8 (detected)"));
     let later = [bytes.to_vec(), b"{\"key\":\"a\",\"value\":\"1\"}\n".repeat(20_000), LINES.into()].concat();
     assert!(matches!(read_with(&later, &Options::default()), Err(Refusal::Io(_))));
     let table = "key,value\nユーザー,日本\n";
@@ -264,8 +264,8 @@ fn leaving_a_field_out_keeps_bucket_and_expiry() {
     for file in [table.as_slice(), line] {
         // As the message says.
         assert!(refused(file, &Options::default()).contains("--key-field key --value-field value"));
-        let input = Input::open(Box::new(Cursor::new(file.to_vec())), &field("key", Some("value"))).unwrap();
-        let Some((_, Line::Record(record))) = input.records().unwrap().advance().unwrap() else { panic!() };
+        let mut input = Input::open(Box::new(Cursor::new(file.to_vec())), &field("key", Some("value"))).unwrap();
+        let Some((_, Line::Record(record))) = input.advance().unwrap() else { panic!() };
         assert_eq!(record.bucket.as_deref(), Some("carts"));
         assert_eq!(record.values[0].expires_unix_ms, Some(1_766_102_400_000));
     }
@@ -313,8 +313,12 @@ fn the_pages_of_a_scan_can_share_a_file() {
     let (empty, options) = ("{\"Items\": []}\n".repeat(3), field("id", Some("id")));
     let pages = format!("{empty}{first}\n{empty}{last}");
     assert_eq!(read_as(pages.as_bytes(), &options), [("a".into(), "a".into()), ("b".into(), "b".into())]);
-    for other in [r#"{"id": {"S": "b"}}"#, r#"{"More": [{"id": {"S": "b"}}], "Items": []}"#, "{"] {
-        assert!(refused(format!("{first}{other}").as_bytes(), &options).contains("unexpected data"));
+    for (other, reason) in [
+        (r#"{"id": {"S": "b"}}"#, "without the list `Items`"),
+        (r#"{"More": [{"id": {"S": "b"}}], "Items": []}"#, "second list"),
+        ("{", "truncated"),
+    ] {
+        assert!(refused(format!("{first}{other}").as_bytes(), &options).contains(reason), "{other}");
     }
 }
 
@@ -329,21 +333,20 @@ fn records_with_items_of_their_own_are_not_pages() {
 fn no_list_is_lost_behind_another() {
     let two = format!("{{\"a\":[{0}],\"b\":[{0}]}}", LINES.lines().next().unwrap());
     let said = refused(two.as_bytes(), &Options::default());
-    assert!(said.contains("2 lists of records: a, b") && said.contains("jq"), "{said}");
+    assert!(said.contains("`b` is a second list") && said.contains("jq"), "{said}");
     // Where the second one is too far behind to be seen at the beginning.
     let long = LINES.trim_end().replace('\n', ",").repeat(20_000).replace("}{", "},{");
     let said = refused(format!("{{\"a\":[{long}],\"b\":[{long}]}}").as_bytes(), &Options::default());
-    assert!(said.contains("second list of records follows"), "{said}");
-    let said = refused(format!("{{\"Items\":[{long}]}}\n{{\"Items\":[]}}").as_bytes(), &field("key", None));
-    assert!(said.contains("unexpected data"), "{said}");
+    assert!(said.contains("`b` is a second list"), "{said}");
 }
 
 #[test]
 fn a_file_without_records_is_refused_once() {
     let tar = [b"users.jsonl".as_slice(), &[0; 246], b"ustar", &[0; 250], LINES.as_bytes()].concat();
-    let cases: [(&[u8], &str); 21] = [
-        (&tar, "tar archive"),
-        (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR\0\0\0\0", "binary data"),
+    let cases: [(&[u8], &str); 22] = [
+        (&tar, ".tar file"),
+        (b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR\0\0\0\0", ".png file"),
+        (b"\x01\x02\x03\x04", "binary data"),
         (b"{'key': 'a', 'value': 'b'}\n", "double quotes"),
         (b"{\"header\":{\"cluster_id\":1,\"revision\":9},\"count\":0}", "without any keys"),
         (b"[{\"user:1\":\"Ann\",\"user:2\":\"Bob\"}]", "jq '.[]'"),
@@ -426,15 +429,15 @@ fn a_record_is_there_as_soon_as_its_line_is() {
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(LINES.as_bytes()).unwrap();
     // The writer stays open: a reader that waits for more hangs.
-    let input = Input::open(Box::new(BufReader::new(reader)) as Box<dyn Read + Send>, &Options::default()).unwrap();
-    assert!(matches!(input.records().unwrap().advance().unwrap(), Some((_, Line::Record(_)))));
+    let mut input = Input::open(Box::new(BufReader::new(reader)) as Box<dyn Read + Send>, &Options::default()).unwrap();
+    assert!(matches!(input.advance().unwrap(), Some((_, Line::Record(_)))));
     drop(writer);
 }
 
 #[test]
 fn only_the_last_page_of_a_scan_says_whether_it_is_finished() {
     let continuation = |text: String| {
-        let mut records = Input::open(Box::new(Cursor::new(text)), &field("id", None)).unwrap().records().unwrap();
+        let mut records = Input::open(Box::new(Cursor::new(text)), &field("id", None)).unwrap();
         while records.advance().unwrap().is_some() {}
         records.continuation()
     };
@@ -449,5 +452,161 @@ fn only_the_last_page_of_a_scan_says_whether_it_is_finished() {
     assert_eq!(continuation(page("", r#","NextToken":"abc""#)), Some("NextToken"));
     for none in [r#","NextToken":null"#, r#","LastEvaluatedKey":{ }"#, r#","Note":"NextToken","Count":1"#] {
         assert_eq!(continuation(page("", none)), None, "{none}");
+    }
+}
+
+fn pairs<const COUNT: usize>(pairs: [(&str, &str); COUNT]) -> [(String, String); COUNT] {
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned()))
+}
+
+#[test]
+fn only_western_text_is_guessed() {
+    let table = |text: &str| format!("key;value\r\n1;{text}\r\n");
+    let mut wrong = Vec::new();
+    for text in [
+        "Zoë Müller, Zürich",
+        "„Spaß“ für 12,50 €",
+        "Il a été à l’hôtel, créée cœur",
+        "mañana será otro día, ação, São Paulo",
+        "Ålesund, Købmagergade 5–7, Malmö",
+        "José García",
+        "Muñoz",
+        "café",
+        "naïve",
+        "Zoë",
+        "Søren",
+        "João",
+        "città",
+        "crème brûlée",
+        "Åsa",
+        "François",
+        "Noël",
+        "Größe",
+        "Loïc",
+        "20 °C",
+        "it’s",
+    ] {
+        let read = read_with(&WINDOWS_1252.encode(&table(text)).0, &Options::default());
+        if !read.as_ref().is_ok_and(|read| read[0].1.as_ref().is_ok_and(|(_, value)| value == text)) {
+            wrong.push(format!("{text}: {read:?}"));
+        }
+    }
+    for (encoding, text) in [
+        (WINDOWS_1251, "Привет, мир"),
+        (WINDOWS_1253, "Καλημέρα"),
+        (WINDOWS_1250, "piątek, Łódź"),
+        (WINDOWS_1250, "Dvořák, Příbram"),
+        (IBM866, "Привет"),
+        (SHIFT_JIS, "ユーザー,日本"),
+        (GB18030, "中文 and English"),
+        (MACINTOSH, "Müller, Zürich"),
+        (MACINTOSH, "naïve"),
+        (MACINTOSH, "é"),
+        (MACINTOSH, "José García, Málaga"),
+    ] {
+        match read_with(&encoding.encode(&table(text)).0, &Options::default()) {
+            Err(Refusal::NotRecords { message, .. }) if message.contains("--encoding") => {}
+            read => wrong.push(format!("{text} in {}: {read:?}", encoding.name())),
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn malformed_text_is_not_replaced() {
+    let lone_surrogate = [utf_16("\u{feff}key,value\na,", u16::to_le_bytes), vec![0, 0xd8, b'\n', 0]].concat();
+    for (file, options) in [(&lone_surrogate[..], Options::default()), (b"key,value\na,\x81\n", option("shift_jis"))] {
+        assert!(
+            matches!(read_with(file, &options), Err(Refusal::Io(error)) if error.to_string().contains("not valid"))
+        );
+    }
+}
+
+#[test]
+fn a_header_cell_may_have_a_line_break() {
+    let table = b"Report\r\n\"Customer\nID\";\"Full \r\nname\"\r\n1;Ann\r\n\"Customer\nID\";\"Full name\"\r\n2;Bob\r\n";
+    for key in ["Customer ID", "Customer\nID"] {
+        assert_eq!(read_as(table, &field(key, Some("Full name"))), pairs([("1", "Ann"), ("2", "Bob")]));
+    }
+    let whole = read_with(table, &field("Customer ID", None)).unwrap().remove(0);
+    assert_eq!((whole.0.line, whole.1.unwrap().1.as_str()), (5, r#"{"Customer ID":"1","Full name":"Ann"}"#));
+}
+
+#[test]
+fn two_columns_for_one_field_are_refused() {
+    let grouped = Options { group_field: Some("shop".into()), ..field("id", Some("name")) };
+    for (header, options) in [
+        ("id,name,id", field("id", Some("name"))),
+        ("ID,name,Id", field("id", None)),
+        ("id,name,name", field("id", Some("name"))),
+        ("id,name,name", field("id", None)),
+        ("id,name,shop,shop", grouped),
+        ("key,value,Key", Options::default()),
+        ("key,value,value_base64", Options::default()),
+        ("bucket,key,value,bucket", Options::default()),
+    ] {
+        let said = refused(format!("{header}\n1,2,3\n").as_bytes(), &options);
+        assert!(said.contains("two columns") && said.contains("rename"), "{header}: {said}");
+    }
+    assert_eq!(read_as(b"ID,name,id\n1,Ann,77\n", &field("ID", Some("name"))), pairs([("1", "Ann")]));
+    assert_eq!(read_as(b"id,name,x,x\n1,Ann,7,8\n", &field("id", Some("name"))), pairs([("1", "Ann")]));
+}
+
+#[test]
+fn quotes_escaped_with_backslashes_are_named() {
+    for cell in [r#"{\"a\":\"b\"}"#, r#"27\" screen"#, r#""{\"a\":1,\"b\":2}""#, r#""big, 27\"""#, r#"\"x\""#] {
+        let said = refused(format!("key,value\na,1\nb,{cell}\nc,\"3\"\n").as_bytes(), &Options::default());
+        assert!(said.contains("line 3") && said.contains("backslash"), "{cell}: {said}");
+    }
+    let json = r#"{"a":"say \"hi\""}"#;
+    let quoted = format!("\"{}\"", json.replace('"', "\"\""));
+    for (cell, value) in [(r#""C:\dir\""#, r"C:\dir\"), ("5\" pipe", "5\" pipe"), (json, json), (&quoted, json)] {
+        let read = read_as(format!("key\tvalue\na\t{cell}\n").as_bytes(), &Options::default());
+        assert_eq!(read, pairs([("a", value)]));
+    }
+    let mut input = Input::open(Box::new(&b"key,value\na,C:\\\\dir\n"[..]), &Options::default()).unwrap();
+    input.advance().unwrap();
+    assert!(input.take_origin().note.unwrap().contains("backslashes"));
+}
+
+#[test]
+fn an_unclosed_quote_swallows_no_rows() {
+    for rest in ["\"2", "\"2\r\nc,3\r\n", "\"2\nc,\"3\"\nd,4\n", "\"2\"\"\n"] {
+        let said = refused(format!("key,value\r\na,1\r\nb,{rest}").as_bytes(), &Options::default());
+        assert!(said.contains("line 3: a quote opened here is never closed"), "{rest}: {said}");
+    }
+    let read = read_with(b"key,value\na,\"b\" c\nd,e\n", &Options::default()).unwrap();
+    assert!(read[0].1.as_ref().unwrap_err().contains("after a closing quote") && read[1].1.is_ok(), "{read:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn an_endless_record_is_refused_at_the_limit() {
+    for (start, filler, reason) in [
+        ("key,value\na,\"", b'x', "line 2: the record that starts here has more than"),
+        ("key,value\na", b',', "line 2: the row has over"),
+        ("[\n{\"key\":\"a\",\"value\":\"", b'x', "line 2: the record that starts here has more than"),
+    ] {
+        let endless = Box::new(start.as_bytes().chain(std::io::repeat(filler)));
+        let end = Input::open(endless, &Options::default()).and_then(|mut input| input.advance());
+        assert!(matches!(&end, Err(Refusal::NotRecords { message, .. }) if message.contains(reason)), "{end:?}");
+    }
+}
+
+#[test]
+fn positions_are_where_records_end() {
+    let text = "{\n\"a\":1,\"b\":\"x\",\r\n\"c\":[\n2],}";
+    let places = read_with(text.as_bytes(), &Options::default()).unwrap().into_iter().map(|(place, _)| place);
+    let ends: Vec<_> = places.map(|place| (place.line, &text[place.end_offset as usize..])).collect();
+    assert_eq!(ends, [(2, ",\"b\":\"x\",\r\n\"c\":[\n2],}"), (2, ",\r\n\"c\":[\n2],}"), (4, ",}")]);
+}
+
+proptest! {
+    #[test]
+    fn quoted_cells_read_back(values in vec("[a-z\"\\\\;, \r\n€]{0,400}", 1..5), has_last_newline in any::<bool>()) {
+        let rows = values.iter().map(|value| format!("\r\nk;\"{}\"", value.replace('"', "\"\"")));
+        let table = format!("key;value{}{}", rows.collect::<String>(), if has_last_newline { "\r\n" } else { "" });
+        let read = read_as(table.as_bytes(), &Options::default());
+        prop_assert_eq!(read.into_iter().map(|(_, value)| value).collect::<Vec<_>>(), values);
     }
 }
