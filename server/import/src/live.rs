@@ -34,8 +34,6 @@ pub struct Database {
     pub warnings: Vec<String>,
     /// A note about what the URL excludes from the import.
     pub note: Option<String>,
-    /// True if the server is a replica that may lack recent keys.
-    pub is_stale: bool,
     number: i64,
     seed: Server,
     /// The cluster's slot ranges; empty for a standalone server.
@@ -67,9 +65,8 @@ pub enum Presence {
 impl Database {
     /// Opens a database. Commands are retried for `wait` while a server is unavailable.
     pub fn open(url: Url, wait: Duration) -> io::Result<Self> {
-        let ignored = |name| format!("the URL's parameter `{name}` has no effect");
-        let (number, warnings) = (url.database, url.ignored.iter().map(ignored).collect());
-        let (is_chosen, seed) = (url.names_database, Server::new(url, wait)?);
+        let (chosen, seed) = (url.database, Server::new(url, wait)?);
+        let number = chosen.unwrap_or(0);
         let (slots, mut primaries) = (slots(&mut seed.connection())?, Vec::new());
         for address in slots.iter().map(|(_, address)| address).collect::<BTreeSet<_>>() {
             let owned = slots.iter().filter(|(_, owner)| owner == address).map(|(range, _)| range.clone());
@@ -79,13 +76,10 @@ impl Database {
             primaries.push(Primary::open(seed.clone(), vec![ALL_SLOTS])?);
         }
         let name = format!("{seed}/{number}");
-        let mut database = Self { name, primaries, warnings, note: None, is_stale: false, number, seed, slots };
-        let doubts = database.check()?;
-        // A standalone server has no other cause for doubt.
-        database.is_stale = database.slots.is_empty() && !doubts.is_empty();
-        database.warnings.extend(doubts);
+        let mut database = Self { name, primaries, warnings: Vec::new(), note: None, number, seed, slots };
+        database.warnings = database.check()?;
         match database.other_databases()? {
-            others if is_chosen => database.note = others,
+            others if chosen.is_some() => database.note = others,
             others => {
                 database.warnings.extend(others.map(|text| format!("{text}. Choose one with /NUMBER in the URL")))
             }

@@ -17,6 +17,7 @@ from redis_server import Redis, Relay, valkey, wait_until
 
 LATER = int(time.time()) + 500 * 86_400
 FORWARD = "--forward-lists"
+NUMBERS = "--hash-numbers"
 
 
 class Kv:
@@ -84,16 +85,17 @@ def test_types_and_expiry_times_are_kept(kv, redis):
     redis("PEXPIREAT", "empty", 2**62)
     assert len(kv("load", redis.url, FORWARD, "--dry-run").splitlines()) == 8
     assert kv.content() == {}
-    assert kv.json("load", redis.url, FORWARD)["types"] == {"string": 3, "hash": 1, "set": 1, "list": 1, "zset": 1}
+    types = kv.json("load", redis.url, FORWARD, NUMBERS)["types"]
+    assert types == {"string": 3, "hash": 1, "set": 1, "list": 1, "zset": 1}
     expiring = {"s": "x", "h": {"n": 2, "zip": "007", "id": str(2**53 + 1)}, "t": ["a", "b"], "z/tea": -3}
     expiring |= {f"l/{index:020}": "x" for index in range(2)}
     assert kv.content() == {"/wA=": "/g==", "empty": ""} | {key: (it, LATER * 1000) for key, it in expiring.items()}
-    kv("verify", redis.url, FORWARD)
+    kv("verify", redis.url, FORWARD, NUMBERS)
     kv("map", "increment", "h", "n")
     assert "tea" in kv("ranking", "top", "z")
     run(redis, "PERSIST s; EXPIRE t 9000")
-    assert kv.json("verify", redis.url, FORWARD, code=5)["different"] == 3
-    kv("load", redis.url, FORWARD, "--hash-strings")
+    assert kv.json("verify", redis.url, FORWARD, NUMBERS, code=5)["different"] == 3
+    kv("load", redis.url, FORWARD)
     assert kv.content()["h"][0]["n"] == "2"
 
 
@@ -114,7 +116,8 @@ def test_repeated_loads_converge_on_the_source(kv, redis):
         content = kv.content()
         assert seen.setdefault(commands, content) == content
     expiring = {"t": (["b"], LATER * 1000), "z/b": (7, LATER * 1000)}
-    assert content == {"h": {"n": 5}, f"l/{0:020}": "b", f"p/{0:020}": "x", "q": ["x"], "r/x": 1, "u": "x", **expiring}
+    lists = {f"l/{0:020}": "b", f"p/{0:020}": "x"}
+    assert content == {"h": {"n": "5"}, "q": ["x"], "r/x": 1, "u": "x", **lists, **expiring}
     kv("load", f"{redis.url}/1", "--prune", code=2)
     del kv.options[:2]
     kv("load", redis.url, FORWARD, "--prune", code=2)
@@ -171,7 +174,8 @@ def test_a_cluster_is_read_with_tls_and_a_password(kv, program, tmp_path, monkey
         nodes = [stack.enter_context(Redis(program, *options, "--tls-port", p, "--cluster-port", b)) for p, b in ports]
         for node, slots in zip(nodes, ("0 8191", "8192 16383"), strict=True):
             run(node, f"CLUSTER ADDSLOTSRANGE {slots}")
-            run(node, "ACL SETUSER ann on >s3cr@t ~* +@read +@connection +info +cluster|slots +cluster|keyslot")
+            run(node, "ACL SETUSER ann on >s3cr@t ~* +@read +@connection +info")
+            run(node, "ACL SETUSER ann +cluster|slots +cluster|keyslot +cluster|nodes")
         nodes[0]("CLUSTER", "MEET", "127.0.0.1", *ports[1])
         wait_until(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in nodes))
         run(nodes[0], "SET b 1; ZADD {b}z 1 x 2 y")
@@ -189,6 +193,8 @@ def test_a_cluster_is_read_with_tls_and_a_password(kv, program, tmp_path, monkey
         assert kv.json("load", url, *tls, "--prune")["removed"] == 2
         assert kv.content() == {"a": "2", "b": "1", "{b}z/x": 1}
         kv("verify", url, *tls)
+        run(nodes[0], "ACL SETUSER ann -cluster|nodes")
+        assert "cluster|nodes" in kv.json("verify", url, *tls, code=5)["warnings"][0]
         run(nodes[0], "ACL SETUSER ann -cluster|slots")
         kv("load", url, *tls, "--blind", code=1)
         assert "NOPERM" in kv.said
@@ -250,7 +256,7 @@ def test_repeated_keys_are_reported_and_advice_keeps_groups(kv, tmp_path):
     for name in ("lines", "table"):
         assert kv.json("load", name, "--key-field", "key", "--group-field", "group")["repeated"] == 0
         assert kv.json("load", name, "--key-field", "key", "--value-field", "value")["repeated"] == 1
-        assert kv.json("load", name, "--key-field", "key")["repeated"] == 1
+        assert kv.json("load", name, "--key-field", "key", code=5)["repeated"] == 1
         assert "same key" in kv.said
 
 
@@ -277,7 +283,7 @@ def fill(redis, prefix, count):
 
 def test_url_parameters_are_honored_and_other_databases_are_named(kv, redis):
     run(redis, "SET job 1; SELECT 1; SET a 1; SET b 2")
-    assert "database 1 has 2" in kv.json("load", redis.url, "--blind")["warnings"][0]
+    assert "database 1 has 2" in kv.json("load", redis.url, "--blind", code=5)["warnings"][0]
     assert kv.json("load", f"{redis.url}?db=1&socket_timeout=5")["loaded"] == 2
     assert "`socket_timeout`" in kv.said and "database 0 has 1" in kv.said
     kv("load", f"{redis.url}/0?db=1", code=1)
@@ -285,15 +291,69 @@ def test_url_parameters_are_honored_and_other_databases_are_named(kv, redis):
     assert kv.json("load", redis.url)["warnings"] == []
 
 
-def test_a_replica_without_its_primary_causes_a_warning(kv, redis):
+def test_urls_mean_what_they_do_in_redis_py(kv, program, tmp_path_factory):
+    path = tmp_path_factory.mktemp("socket") / "redis"
+    with Redis(program, "--unixsocket", path) as redis:
+        run(redis, "SET a 1")
+        for url in (f"{redis.url}/0?password=&username=", f"{redis.url}?db=", f"unix://{path}?db=0"):
+            assert kv.json("load", url)["loaded"] == 1
+        run(redis, "ACL SETUSER reader on nopass ~* +@all; ACL SETUSER default off")
+        for url in (f"{redis.url}?username=reader", redis.url.replace("//", "//reader@"), f"unix://reader@{path}"):
+            assert kv.json("load", url)["loaded"] == 1
+
+
+def test_a_refused_login_names_its_cause(kv, program):
+    def refusal(url):
+        kv("load", url, code=1)
+        assert "hunter2" not in kv.said
+        return kv.said
+
+    with Redis(program) as redis:
+        with_password = redis.url.replace("//", "//:hunter2@")
+        assert "without any password configured" in refusal(with_password)
+        run(redis, "CONFIG SET requirepass other")
+        assert "requires a password" in refusal(redis.url)
+        assert "password is wrong" in refusal(with_password)
+        run(redis, "CONFIG SET requirepass hunter2; CONFIG SET maxclients 1")
+        for url in (redis.url, with_password):
+            said = refusal(url)
+            assert "max number of clients" in said and "password" not in said.lower()
+    with Redis(program, "--rename-command", "AUTH", "") as redis:
+        assert "unknown command" in refusal(redis.url.replace("//", "//:hunter2@"))
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+def test_certificates_that_openssl_accepts_work_or_are_named(kv, program, tmp_path):
+    def openssl(words):
+        subprocess.run(["openssl", *words.split()], check=True, capture_output=True)
+
+    new_key = "req -nodes -newkey ec -pkeyopt ec_paramgen_curve"
+    openssl(f"{new_key}:P-521 -x509 -subj /CN=redis -keyout r.key -out r.crt")
+    openssl(f"{new_key}:P-256 -subj /CN=ann -keyout ann.key -out ann.csr")
+    # Without extensions, OpenSSL before 3.2 issues a certificate of version 1.
+    openssl("x509 -req -in ann.csr -CA r.crt -CAkey r.key -CAcreateserial -out ann.crt")
+    openssl("pkey -in ann.key -aes128 -passout pass:word -out locked.key")
+    port, files = free_port(), {"cert": "r.crt", "key": "r.key", "ca-cert": "r.crt"}
+    options = [word for kind, name in files.items() for word in (f"--tls-{kind}-file", tmp_path / name)]
+    with Redis(program, "--tls-port", port, *options) as redis:
+        run(redis, "SET a 1")
+        url = f"rediss://127.0.0.1:{port}?ssl_ca_certs=r.crt&ssl_certfile=ann.crt&ssl_keyfile="
+        assert kv.json("load", f"{url}ann.key", "--redis-insecure")["loaded"] == 1
+        for key, cause in (("ann", "P-521"), ("r", "P-521"), ("locked", "unencrypted")):
+            kv("load", f"{url}{key}.key", code=1)
+            assert cause in kv.said
+
+
+def test_a_replica_without_its_primary_is_incomplete(kv, redis):
     run(redis, f"SET a 1; REPLICAOF 127.0.0.1 {free_port()}")
     for command in ("load", "verify"):
-        assert "lost its primary" in kv.json(command, redis.url)["warnings"][0]
-    assert kv.said.count("warning") == 1
-    kv("load", redis.url, "--prune")
+        assert "lost its primary" in kv.json(command, redis.url, code=5)["warnings"][0]
+    assert kv.said.count("warning:") == 1
+    kv("verify", redis.url, "--allow-incomplete")
     kv("put", "newer", "1")
-    kv("load", redis.url, "--prune", code=8)
-    assert kv.json("load", redis.url, "--prune", "--yes")["removed"] == 1
+    for more in ([], ["--yes"], ["--allow-incomplete"]):
+        kv("load", redis.url, "--prune", *more, code=8)
+    assert kv.json("load", redis.url, "--prune", "--yes", "--allow-incomplete")["removed"] == 1
 
 
 def test_a_tls_cluster_may_announce_addresses_but_not_move_slots(kv, program, tmp_path):
@@ -381,7 +441,7 @@ def test_a_restarted_server_is_read_again_but_causes_no_deletes(kv, program):
         for server in (first, second):
             fill(server, "k", 3000)
         with Relay(first.port, cut_after_bytes=40_000, then_port=second.port) as relay:
-            assert "restarted" in kv.json("load", f"redis://127.0.0.1:{relay.port}")["warnings"][0]
+            assert "restarted" in kv.json("load", f"redis://127.0.0.1:{relay.port}", code=5)["warnings"][0]
         assert len(kv.content()) == 3000
         second("FLUSHALL")
         with Relay(first.port, cut_after_bytes=15_000, then_port=second.port) as relay:
@@ -392,10 +452,10 @@ def test_a_restarted_server_is_read_again_but_causes_no_deletes(kv, program):
         assert "restarted with 0 of its 3000 keys" in kv.said
 
 
-def test_a_source_that_is_flushed_meanwhile_causes_a_warning(kv, redis):
+def test_a_source_that_is_flushed_meanwhile_is_incomplete(kv, redis):
     fill(redis, "k", 3000)
     with Relay(redis.port, cut_after_bytes=40_000, on_cut=lambda: redis("FLUSHDB")) as relay:
-        assert "shrunk from 3000 to 0" in kv.json("load", f"redis://127.0.0.1:{relay.port}")["warnings"][0]
+        assert "shrunk from 3000 to 0" in kv.json("load", f"redis://127.0.0.1:{relay.port}", code=5)["warnings"][0]
 
 
 def test_reversed_lists_have_their_oldest_item_first(kv, redis):
@@ -413,17 +473,20 @@ def test_reversed_lists_have_their_oldest_item_first(kv, redis):
 
 def test_sessions_and_oversized_values_are_named(kv, redis):
     run(redis, "SET sess:a 1; SET :1:django.contrib.sessions.cacheb 1; SET sessions 1")
-    redis.run([("SETRANGE", "huge", 2**24, "x"), ("RPUSH", "l", "a", b"x" * (2**24 + 1), "c")])
-    assert kv.json("load", redis.url, FORWARD, code=5)["unsupported"] == {"oversized string": 1, "oversized list": 1}
+    redis.run([("SETRANGE", "huge", 2**24, "x"), ("HSET", "h", "a", b"x" * 2**25)])
+    redis("RPUSH", "l", "a", b"x" * (2**24 + 1), "c", b"x" * 2**25, *range(600))
+    unsupported = {"oversized string": 1, "oversized hash": 1, "oversized list": 2}
+    assert kv.json("load", redis.url, FORWARD, code=5)["unsupported"] == unsupported
     assert "2 keys look like a web framework's sessions" in kv.said
-    assert kv.content()[f"l/{2:020}"] == "c"
+    items = {int(name[2:]): value for name, value in kv.content().items() if name.startswith("l/")}
+    assert items == {0: "a", 2: "c"} | {4 + number: str(number) for number in range(600)}
 
 
-def test_an_unfinished_scan_causes_a_warning(kv, tmp_path):
+def test_an_unfinished_scan_is_incomplete(kv, tmp_path):
     for name, more in (("first", {"LastEvaluatedKey": {"id": {"S": "first"}}}), ("last", {})):
         (tmp_path / name).write_text(json.dumps({"Items": [{"id": {"S": name}}], **more}))
     for command in ("load", "verify"):
-        assert "incomplete" in kv.json(command, "first", "--key-field", "id")["warnings"][0]
+        assert "incomplete" in kv.json(command, "first", "--key-field", "id", code=5)["warnings"][0]
         assert kv.json(command, "first", "last", "--key-field", "id")["warnings"] == []
 
 

@@ -40,12 +40,12 @@ pub(super) struct RedisOptions {
     prefix: Option<String>,
 
     /// Copy strings and hashes as `quorate redis` serves them, into a strong bucket. Other types are refused.
-    #[arg(long, conflicts_with_all = ["hash_strings", "forward_lists", "reverse_lists"], help_heading = "Redis")]
+    #[arg(long, conflicts_with_all = ["hash_numbers", "forward_lists", "reverse_lists"], help_heading = "Redis")]
     for_proxy: bool,
 
-    /// Keep integers in hashes as strings. By default they become numbers, which a map can increment.
+    /// Store integers in hashes as numbers, which a map can increment. By default all fields stay strings.
     #[arg(long, help_heading = "Redis")]
-    hash_strings: bool,
+    hash_numbers: bool,
 
     /// Copy lists that were built with RPUSH, whose oldest element is the head. Lists need this or --reverse-lists.
     #[arg(long, conflicts_with = "reverse_lists", help_heading = "Redis")]
@@ -100,7 +100,7 @@ impl RedisOptions {
         [
             option("--prefix", self.prefix.as_ref()),
             flag("--for-proxy", self.for_proxy),
-            flag("--hash-strings", self.hash_strings),
+            flag("--hash-numbers", self.hash_numbers),
             flag("--forward-lists", self.forward_lists),
             flag("--reverse-lists", self.reverse_lists),
         ]
@@ -128,19 +128,18 @@ impl RedisOptions {
 
 impl Live {
     pub(super) fn open(url: &str, options: &RedisOptions, bucket: &str, wait: Duration) -> Result<Self, CommandError> {
-        let database = options.complete(url).and_then(|url| Database::open(url, wait)).map_err(|error| {
-            unreadable(error).next(
-                "nothing was written. Check the URL, redis://USER:PASSWORD@HOST:PORT/DATABASE; the password may also be \
-                 in REDISCLI_AUTH. For TLS, use rediss:// and --redis-ca",
-            )
-        })?;
+        let url = options.complete(url).map_err(unreachable_source)?;
+        for name in &url.ignored {
+            eprintln!("warning: the URL's parameter `{}` is not supported, and has no effect", printable(name));
+        }
+        let database = Database::open(url, wait).map_err(unreachable_source)?;
         let (prefix, gaps) = (options.prefix.clone().unwrap_or_default(), database.warnings.clone());
         let live = Self {
             database: Arc::new(database),
             bucket: bucket.to_owned(),
             conversion: Conversion {
                 prefix,
-                hash_strings: options.hash_strings,
+                hash_numbers: options.hash_numbers,
                 copies_lists: options.forward_lists || options.reverse_lists,
                 reverses_lists: options.reverse_lists,
                 is_for_proxy: options.for_proxy,
@@ -277,6 +276,15 @@ pub(super) async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, CommandError> {
     spawn_blocking(call).await.map_err(io::Error::from)?.map_err(unreadable)
+}
+
+fn unreachable_source(error: io::Error) -> CommandError {
+    let advice = match error.kind() {
+        io::ErrorKind::QuotaExceeded => "Close other clients of the server, or raise its `maxclients`",
+        io::ErrorKind::PermissionDenied => "Use redis://USER:PASSWORD@HOST, or put the password in REDISCLI_AUTH",
+        _ => "Check the URL, redis://HOST:PORT/DATABASE. For TLS, use rediss:// and --redis-ca",
+    };
+    unreadable(error).next(format!("nothing was written. {advice}"))
 }
 
 fn unreadable(error: io::Error) -> CommandError {

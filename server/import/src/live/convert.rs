@@ -85,7 +85,7 @@ impl Unsupported {
 
 impl Key {
     /// The record of a whole string, hash or set.
-    pub(super) fn record(&self, mut elements: Vec<Bytes>, expires: Option<u64>, hash_strings: bool) -> Converted {
+    pub(super) fn record(&self, mut elements: Vec<Bytes>, expires: Option<u64>, hash_numbers: bool) -> Converted {
         if self.kind == "string" {
             return self.named(None, elements.swap_remove(0), expires);
         }
@@ -96,7 +96,7 @@ impl Key {
             elements.dedup();
             crdt::Value::Set(elements)
         } else {
-            let field = |[name, value]: &[Bytes; 2]| (name.clone(), field_json(value, hash_strings));
+            let field = |[name, value]: &[Bytes; 2]| (name.clone(), field_json(value, hash_numbers));
             let fields: BTreeMap<_, _> = elements.as_chunks::<2>().0.iter().map(field).collect();
             crdt::Value::Map(fields.into_iter().collect())
         };
@@ -169,11 +169,11 @@ pub(super) fn list_index(key: &[u8]) -> Option<u64> {
     str::from_utf8(key).ok().filter(|_| is_index)?.parse().ok()
 }
 
-/// An integer if its text can be recovered, so that `increment` works where `HINCRBY` did; otherwise a string.
-fn field_json(value: &Bytes, hash_strings: bool) -> Bytes {
+/// A string. On request, an integer whose text can be recovered becomes a number, so that `increment` works on it.
+fn field_json(value: &Bytes, hash_numbers: bool) -> Bytes {
     let text = String::from_utf8_lossy(value);
     let is_exact = |number: i64| number.unsigned_abs() <= SAFE_INTEGER_MAX && number.to_string() == text;
-    if !hash_strings && text.parse().is_ok_and(is_exact) { value.clone() } else { json::quote(&text).into() }
+    if hash_numbers && text.parse().is_ok_and(is_exact) { value.clone() } else { json::quote(&text).into() }
 }
 
 fn shown(name: &[u8]) -> String {

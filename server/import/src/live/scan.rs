@@ -1,7 +1,7 @@
 //! Scans one primary in pipelined batches. Collections are read in pages, so that a large one neither blocks the server
 //! nor fills the memory.
 
-use std::{io, mem};
+use std::{io, slice};
 
 use bytes::Bytes;
 use dynamo::hlc;
@@ -12,7 +12,7 @@ use super::{
     connection::{Connection, command},
     convert::{self, Key, Tally, Unsupported},
     is_wrong_type,
-    reply::{self, parse},
+    reply::{OVERSIZED, parse},
 };
 use crate::{Line, Position, Record, VALUE_BYTES_MAX, clock::now_unix_ms};
 
@@ -33,8 +33,8 @@ const RESTARTS_MAX: usize = 3;
 #[derive(Clone, Debug, Default)]
 pub struct Conversion {
     pub prefix: String,
-    /// Whether integers in hashes stay strings.
-    pub hash_strings: bool,
+    /// Whether integers in hashes become numbers.
+    pub hash_numbers: bool,
     /// Whether the user has said which end of the lists is the oldest. Otherwise a `trim` might drop the newest items.
     pub copies_lists: bool,
     /// Whether the elements of lists are numbered from the tail.
@@ -65,9 +65,9 @@ struct Reader {
 #[derive(Default)]
 struct Page {
     elements: Vec<Bytes>,
-    /// The indexes of the elements that were too large to keep, and are empty here.
-    oversized: Vec<usize>,
-    /// The cursor or the index of the next page, or 0.
+    /// True if the reply was too large to read.
+    is_oversized: bool,
+    /// The cursor of the next page, or 0.
     next: u64,
     expires_unix_ms: Option<u64>,
     problem: Option<Unsupported>,
@@ -98,16 +98,11 @@ impl Scan<'_> {
         loop {
             let mut scan = cmd("SCAN");
             scan.arg(self.position.end_offset).arg("MATCH").arg(&pattern).arg("COUNT").arg(count);
-            let Page { next: cursor, elements: mut names, oversized, .. } =
-                Page::scanned(reader.connection.call(&scan)?)?;
-            for at in oversized.into_iter().rev() {
-                let key = Key { name: names.remove(at), kind: String::new() };
-                self.send(&key, Err(Unsupported::new("invalid name", "the key has more than 16 MiB")))?;
-            }
+            let Page { next: cursor, elements: names, .. } = Page::scanned(reader.connection.call(&scan)?)?;
             let kinds: Vec<String> = reader.connection.query(names.iter().map(|name| command("TYPE", &[name])))?;
             let keys: Vec<Key> = names.into_iter().zip(kinds).map(|(name, kind)| Key { name, kind }).collect();
             let keys = self.without_oversized(reader, keys)?;
-            let pages = reader.pages(&keys, 0)?;
+            let pages = reader.pages(&keys, 0, PAGE_ELEMENTS)?;
             let bytes: usize = pages.iter().map(Page::bytes).sum();
             count = (count * BATCH_BYTES / bytes.max(1)).clamp(1, BATCH_KEYS_MAX.min(count * 2));
             for (key, page) in keys.iter().zip(pages) {
@@ -137,7 +132,7 @@ impl Scan<'_> {
     }
 
     fn read_key(&mut self, reader: &mut Reader, key: &Key, mut page: Page) -> io::Result<()> {
-        if page.elements.is_empty() && page.next == 0 && page.problem.is_none() {
+        if page.elements.is_empty() && page.next == 0 && page.problem.is_none() && !page.is_oversized {
             // It was deleted, or has expired.
             return Ok(());
         }
@@ -150,39 +145,63 @@ impl Scan<'_> {
             let remedy = "pass --forward-lists if it was built with RPUSH, or --reverse-lists for LPUSH";
             return self.send(key, Err(Unsupported::new("list of unknown direction", remedy)));
         }
+        if key.kind == "list" {
+            return self.read_list(reader, key, page);
+        }
         let whole_bytes_max = if is_for_proxy { VALUE_BYTES_MAX } else { convert::STATE_BYTES_MAX };
-        let (mut whole, mut bytes, mut start, expires) = (Vec::new(), 0, 0, page.expires_unix_ms);
+        let (mut whole, mut bytes, expires) = (Vec::new(), 0, page.expires_unix_ms);
         loop {
             if let Some(problem) = page.problem.take() {
                 return self.send(key, Err(problem));
             }
             bytes += page.bytes();
-            let fits = |at: usize| if page.oversized.contains(&at) { Err(key.oversized()) } else { Ok(()) };
             match key.kind.as_str() {
-                "list" => {
-                    for (at, value) in mem::take(&mut page.elements).into_iter().enumerate() {
-                        self.send(key, fits(at).and_then(|()| key.list_item(start + at as u64, value, expires)))?;
-                    }
-                }
+                _ if page.is_oversized => return self.send(key, Err(key.oversized())),
                 "zset" => {
-                    for (at, [member, score]) in page.elements.as_chunks::<2>().0.iter().enumerate() {
-                        self.send(key, fits(2 * at).and_then(|()| key.ranking_member(member, score, expires)))?;
+                    for [member, score] in page.elements.as_chunks::<2>().0 {
+                        self.send(key, key.ranking_member(member, score, expires))?;
                     }
                 }
-                _ if !page.oversized.is_empty() => return self.send(key, Err(key.oversized())),
                 "hash" | "set" if bytes > whole_bytes_max => return self.send(key, Err(key.oversized())),
                 _ => whole.append(&mut page.elements),
             }
             if page.next == 0 {
                 break;
             }
-            start = page.next;
-            page = reader.pages(std::slice::from_ref(key), start)?.remove(0);
+            page = reader.pages(slice::from_ref(key), page.next, PAGE_ELEMENTS)?.remove(0);
         }
         match is_for_proxy {
             _ if whole.is_empty() => Ok(()),
             true => self.send(key, key.proxy_record(whole, expires)),
-            false => self.send(key, key.record(whole, expires, self.conversion.hash_strings)),
+            false => self.send(key, key.record(whole, expires, self.conversion.hash_numbers)),
+        }
+    }
+
+    /// After a page that is too large, pages start again from one element.
+    fn read_list(&mut self, reader: &mut Reader, key: &Key, mut page: Page) -> io::Result<()> {
+        let (mut index, mut length, expires) = (0, PAGE_ELEMENTS, page.expires_unix_ms);
+        loop {
+            match page.problem {
+                Some(problem) => return self.send(key, Err(problem)),
+                None if page.is_oversized && length > 1 => length = 1,
+                None if page.is_oversized => {
+                    self.send(key, Err(key.oversized()))?;
+                    index += 1;
+                }
+                None => {
+                    let is_last = (page.elements.len() as u64) < length;
+                    for value in page.elements {
+                        let fits = if value.len() > VALUE_BYTES_MAX { Err(key.oversized()) } else { Ok(value) };
+                        self.send(key, fits.and_then(|value| key.list_item(index, value, expires)))?;
+                        index += 1;
+                    }
+                    if is_last {
+                        return Ok(());
+                    }
+                    length = PAGE_ELEMENTS.min(length * 2);
+                }
+            }
+            page = reader.pages(slice::from_ref(key), index, length)?.remove(0);
         }
     }
 
@@ -194,15 +213,15 @@ impl Scan<'_> {
 
 impl Reader {
     /// The page of each key that begins at `start`.
-    fn pages(&mut self, keys: &[Key], start: u64) -> io::Result<Vec<Page>> {
+    fn pages(&mut self, keys: &[Key], start: u64, length: u64) -> io::Result<Vec<Page>> {
         let (expiry, base) = if self.has_expire_time { ("PEXPIRETIME", 0) } else { ("PTTL", now_unix_ms()) };
         let is_reversed = self.reverses_lists;
         let commands =
-            keys.iter().flat_map(|key| [page_command(key, start, is_reversed), command(expiry, &[&key.name])]);
+            keys.iter().flat_map(|key| [page_command(key, start, length, is_reversed), command(expiry, &[&key.name])]);
         let mut replies = self.connection.pipeline(commands)?.into_iter();
         let mut pages = Vec::with_capacity(keys.len());
         for key in keys {
-            let page = Page::parse(key, start, is_reversed, replies.next().unwrap_or_default())?;
+            let page = Page::parse(key, is_reversed, replies.next().unwrap_or_default())?;
             pages.push(match parse::<i64>(replies.next().unwrap_or_default())? {
                 // The key no longer exists. What was read of it must not become permanent.
                 -2 => Page::default(),
@@ -238,10 +257,11 @@ impl Reader {
 }
 
 impl Page {
-    fn parse(key: &Key, start: u64, is_reversed: bool, reply: Value) -> io::Result<Self> {
+    fn parse(key: &Key, is_reversed: bool, reply: Value) -> io::Result<Self> {
         let refused = |what, why| Ok(Self { problem: Some(Unsupported::new(what, why)), ..Self::default() });
         match key.kind.as_str() {
             _ if is_wrong_type(&reply) => refused("type changed while it was read", "run the command again"),
+            _ if reply == OVERSIZED => Ok(Self { is_oversized: true, ..Self::default() }),
             "none" => Ok(Self::default()),
             "string" if reply == Value::Nil => Ok(Self::default()),
             "string" => Self::new(0, vec![reply]),
@@ -251,7 +271,7 @@ impl Page {
                 if is_reversed {
                     elements.reverse();
                 }
-                Self::new(if elements.len() as u64 == PAGE_ELEMENTS { start + PAGE_ELEMENTS } else { 0 }, elements)
+                Self::new(0, elements)
             }
             other => refused(other, "Quorate has no such type"),
         }
@@ -264,23 +284,18 @@ impl Page {
     }
 
     fn new(next: u64, strings: Vec<Value>) -> io::Result<Self> {
-        let mut page = Self { next, ..Self::default() };
-        for (at, string) in strings.into_iter().enumerate() {
-            let bytes = reply::string(string)?;
-            page.oversized.extend(bytes.is_none().then_some(at));
-            page.elements.push(bytes.unwrap_or_default());
-        }
-        Ok(page)
+        let elements = strings.into_iter().map(|string| parse::<Vec<u8>>(string).map(Bytes::from));
+        Ok(Self { next, elements: elements.collect::<io::Result<_>>()?, ..Self::default() })
     }
 
     fn bytes(&self) -> usize {
-        self.elements.iter().map(Bytes::len).sum::<usize>() + self.oversized.len() * VALUE_BYTES_MAX
+        self.elements.iter().map(Bytes::len).sum::<usize>() + usize::from(self.is_oversized) * VALUE_BYTES_MAX
     }
 }
 
-fn page_command(key: &Key, start: u64, is_reversed: bool) -> Cmd {
+fn page_command(key: &Key, start: u64, length: u64, is_reversed: bool) -> Cmd {
     let text = |number: u64| number.to_string().into_bytes();
-    let scan = |name| command(name, &[&key.name, &text(start), b"COUNT", &text(PAGE_ELEMENTS)]);
+    let scan = |name| command(name, &[&key.name, &text(start), b"COUNT", &text(length)]);
     match key.kind.as_str() {
         "string" => command("GET", &[&key.name]),
         "hash" => scan("HSCAN"),
@@ -288,9 +303,9 @@ fn page_command(key: &Key, start: u64, is_reversed: bool) -> Cmd {
         "zset" => scan("ZSCAN"),
         "list" if is_reversed => {
             let from_tail = |index: u64| format!("-{}", index + 1).into_bytes();
-            command("LRANGE", &[&key.name, &from_tail(start + PAGE_ELEMENTS - 1), &from_tail(start)])
+            command("LRANGE", &[&key.name, &from_tail(start + length - 1), &from_tail(start)])
         }
-        "list" => command("LRANGE", &[&key.name, &text(start), &text(start + PAGE_ELEMENTS - 1)]),
+        "list" => command("LRANGE", &[&key.name, &text(start), &text(start + length - 1)]),
         // Every key gets two replies.
         _ => command("TYPE", &[&key.name]),
     }

@@ -3,9 +3,12 @@
 use std::{fs, io, net::TcpStream, path::Path, sync::Arc, time::Duration};
 
 use tokio_rustls::rustls::{
-    self, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme, StreamOwned,
+    self, AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, InconsistentKeys, RootCertStore,
+    SignatureScheme, StreamOwned,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 
 use super::Url;
@@ -16,10 +19,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {
     #[expect(deprecated, reason = "`ring` lacks only post-quantum key exchange, and builds everywhere")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let schemes = provider.signature_verification_algorithms.supported_schemes();
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?;
     let builder = if url.is_insecure {
+        let mut schemes = provider.signature_verification_algorithms.supported_schemes();
+        schemes.extend([SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]);
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(schemes)))
     } else {
         let (mut roots, own) = (RootCertStore::empty(), url.ca.as_deref().map(certificates).transpose()?);
@@ -27,9 +31,22 @@ pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {
         builder.with_root_certificates(roots)
     };
     let Some(certificate) = &url.certificate else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let path = url.key.as_ref().unwrap_or(certificate);
-    let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| lacks(path, "private key"))?;
-    builder.with_client_auth_cert(certificates(certificate)?, key).map(Arc::new).map_err(io::Error::other)
+    let identity = identity(certificate, url.key.as_ref().unwrap_or(certificate), &provider)?;
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))))
+}
+
+/// The client's certificate is for the server to judge. `with_client_auth_cert` would refuse one of version 1.
+fn identity(certificate: &Path, path: &Path, provider: &CryptoProvider) -> io::Result<CertifiedKey> {
+    let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| lacks(path, "unencrypted private key"))?;
+    let wrong = |what: &str| io::Error::other(format!("the key in {} {what}", path.display()));
+    let key = provider.key_provider.load_private_key(key).map_err(|_| {
+        wrong("is not supported: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519, not P-521 or Ed448")
+    })?;
+    let identity = CertifiedKey::new(certificates(certificate)?, key);
+    match identity.keys_match() {
+        Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(wrong("is not the certificate's")),
+        _ => Ok(identity),
+    }
 }
 
 /// Completes a handshake with a server whose certificate must be for `name`.
@@ -55,7 +72,28 @@ pub(super) fn connect(
 }
 
 pub(super) fn is_bad_certificate(error: &io::Error) -> bool {
-    matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
+    matches!(cause(error), Some(rustls::Error::InvalidCertificate(_)))
+}
+
+/// Adds what OpenSSL's clients accept and rustls does not, because the errors of rustls do not say.
+pub(super) fn explain(error: io::Error) -> io::Error {
+    let advice = match cause(&error) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            "Name its CA with --redis-ca or, if it can't be verified, pass --redis-insecure. A server's certificate \
+             can't be verified if it is of version 1, is a CA's own, lacks a subject alternative name, or is signed \
+             with SHA-1, P-521 or Ed448"
+        }
+        Some(rustls::Error::AlertReceived(AlertDescription::HandshakeFailure)) => {
+            "The server may require --redis-certificate, lack ECDHE ciphers, or have a P-521 or Ed448 key, which \
+             works only with --redis-insecure and TLS 1.3"
+        }
+        _ => return error,
+    };
+    io::Error::other(format!("{error}. {advice}"))
+}
+
+fn cause(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {

@@ -1,17 +1,20 @@
 //! Parses a Redis URL, including the parameters that common clients add to it.
 
-use std::{io, path::PathBuf};
+use std::{fmt::Display, io, path::PathBuf};
 
-use redis::{ConnectionAddr, IntoConnectionInfo};
+use percent_encoding::percent_decode_str;
 
-const SCHEMES: [&str; 4] = ["redis://", "rediss://", "valkey://", "valkeys://"];
+const SCHEMES: [&str; 5] = ["redis://", "rediss://", "valkey://", "valkeys://", "unix://"];
+
+const DEFAULT_PORT: u16 = 6379;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Url {
+    /// The host, or the path of a Unix socket.
     pub(super) host: String,
     pub(super) port: u16,
-    pub(super) database: i64,
-    pub(super) names_database: bool,
+    pub(super) is_unix: bool,
+    pub(super) database: Option<i64>,
     pub(super) username: Option<String>,
     pub password: Option<String>,
     pub is_tls: bool,
@@ -21,7 +24,7 @@ pub struct Url {
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     /// The names of the parameters that have no effect.
-    pub(super) ignored: Vec<String>,
+    pub ignored: Vec<String>,
 }
 
 pub fn is_url(text: &str) -> bool {
@@ -31,35 +34,36 @@ pub fn is_url(text: &str) -> bool {
 impl Url {
     /// Parses a URL. Errors never quote it, because it may contain a password.
     pub fn parse(text: &str) -> io::Result<Self> {
-        let parts = redis::parse_redis_url(text).ok_or_else(|| io::Error::other("the URL is malformed"))?;
-        // This crate handles TLS itself, so the `redis` crate parses a plain `redis://` URL without the query.
-        let mut plain = parts.clone();
-        plain.set_query(None);
-        plain.set_scheme("redis").map_err(|()| io::Error::other("the URL is malformed"))?;
-        let info = plain.into_connection_info().map_err(io::Error::other)?;
-        let (ConnectionAddr::Tcp(host, port), settings) = (info.addr(), info.redis_settings()) else {
-            return Err(io::Error::other("the URL has no host"));
+        let malformed = |reason: &dyn Display| io::Error::other(format!("the URL is malformed: {reason}"));
+        let parts = url::Url::parse(&with_host(text)).map_err(|error| malformed(&error))?;
+        let decoded =
+            |part| Some(percent_decode_str(part).decode_utf8_lossy().into_owned()).filter(|it| !it.is_empty());
+        let is_unix = parts.scheme() == "unix";
+        let (host, path) = match is_unix {
+            true => (parts.path(), ""),
+            false => (parts.host_str().unwrap_or_default().trim_matches(['[', ']']), parts.path().trim_matches('/')),
         };
+        let database = decoded(path).map(|number| number.parse()).transpose();
         let mut url = Self {
-            host: host.clone(),
-            port: *port,
-            database: settings.db(),
-            names_database: !parts.path().trim_matches('/').is_empty(),
-            username: settings.username().map(Into::into),
-            password: settings.password().map(Into::into),
+            host: decoded(host).unwrap_or_default(),
+            port: parts.port().unwrap_or(DEFAULT_PORT),
+            is_unix,
+            database: database.map_err(|_| malformed(&"its path must be the number of a database"))?,
+            username: decoded(parts.username()),
+            password: parts.password().and_then(decoded),
             is_tls: matches!(parts.scheme(), "rediss" | "valkeys"),
             is_insecure: parts.fragment() == Some("insecure"),
             ..Self::default()
         };
-        for (name, value) in parts.query_pairs() {
+        // Templates leave blank parameters for variables that are not set.
+        for (name, value) in parts.query_pairs().filter(|(_, value)| !value.is_empty()) {
             let wrong = |expected: &str| io::Error::other(format!("the URL's parameter `{name}` must be {expected}"));
             match name.to_ascii_lowercase().as_str() {
                 "db" | "database" => {
                     let number = value.trim().parse().map_err(|_| wrong("a number"))?;
-                    if url.names_database && number != url.database {
+                    if *url.database.get_or_insert(number) != number {
                         return Err(wrong("the same database as in its path"));
                     }
-                    (url.database, url.names_database) = (number, true);
                 }
                 // `false` does not downgrade rediss://.
                 "ssl" | "tls" => url.is_tls |= switch(&value).ok_or_else(|| wrong("true or false"))?,
@@ -78,11 +82,17 @@ impl Url {
         if !url.is_tls && (url.ca.is_some() || url.certificate.is_some()) {
             return Err(io::Error::other("the URL names certificates, so it must begin with rediss://"));
         }
-        let is_moot = |name: &String| !url.is_tls && name.eq_ignore_ascii_case("ssl_cert_reqs");
-        let moot: Vec<String> = parts.query_pairs().map(|(name, _)| name.into_owned()).filter(is_moot).collect();
-        url.ignored.extend(moot);
         Ok(url)
     }
+}
+
+/// redis-py lets a URL have a user or a port without a host, as in `unix://ann@/run/redis`. The `url` crate does not.
+fn with_host(text: &str) -> String {
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let (user, rest) = rest.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    let host = if rest.is_empty() || rest.starts_with([':', '/', '?', '#']) { "localhost" } else { "" };
+    format!("{scheme}://{user}{host}{rest}")
 }
 
 fn switch(text: &str) -> Option<bool> {
@@ -108,6 +118,19 @@ mod tests {
             assert_eq!(Url::parse(text).unwrap(), expected, "{text}");
         }
         assert_eq!(Url::parse("redis://host?socket_timeout=5").unwrap().ignored, ["socket_timeout"]);
+    }
+
+    #[test]
+    fn blank_parts_are_left_out() {
+        let expected = Url::parse("redis://localhost:6379").unwrap();
+        for text in [
+            "redis://",
+            "redis:///",
+            "redis://:@:6379",
+            "redis://:@localhost/?db=&username=&password=&ssl=&ssl_ca_certs=",
+        ] {
+            assert_eq!(Url::parse(text).unwrap(), expected, "{text}");
+        }
     }
 
     #[test]
