@@ -1,7 +1,7 @@
 //! Runs Redis Lua scripts on one key. All scripts share one sandboxed interpreter, with limited memory and time, no
 //! access to files, loaders or bytecode, and no mutable state that another script could see.
 //!
-//! `sandbox.lua` builds their environment and emulates Lua 5.1, with the help of [`source`]. [`values`] converts
+//! [`source`] and `lua51.lua` emulate Lua 5.1, `sandbox.lua` builds the scripts' environment, and [`values`] converts
 //! replies.
 
 mod source;
@@ -87,8 +87,9 @@ impl Scripts {
             values::to_lua(lua, &reply).or_else(|_| with(&for_call, |_| too_large()))
         })?;
         let sha1 = lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?;
+        let lua51: Table = lua.load(include_str!("script/lua51.lua")).set_name("=lua51").call((&check, &refuse))?;
         let sandbox = lua.load(include_str!("script/sandbox.lua")).set_name("=sandbox");
-        let (environment, runner) = sandbox.call((check, refuse, call, sha1))?;
+        let (environment, runner) = sandbox.call((lua51, check, refuse, call, sha1))?;
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
         lua.set_global_hook(triggers, move |_, _| with(&for_hook, |_| Ok(VmState::Continue)))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
@@ -104,8 +105,7 @@ impl Scripts {
         if by_digest.contains_key(&name) {
             return Ok(name);
         }
-        let adapted = source::adapt(text).ok_or_else(|| refusal("a script may not use the names _ENV and __join"))?;
-        let chunk = self.lua.load(adapted).set_name("=user_script").set_mode(ChunkMode::Text);
+        let chunk = self.lua.load(source::adapt(text)?).set_name("=user_script").set_mode(ChunkMode::Text);
         let compiled = chunk.set_environment(self.environment.clone()).into_function();
         by_digest.insert(name.clone(), compiled.map_err(|why| error(format!("ERR Error compiling script: {why}")))?);
         order.push_back((name.clone(), text.len()));

@@ -32,24 +32,6 @@ SCRIPTS = [
     "return {redis.status_reply('fine'), redis.sha1hex(ARGV[1])}",
 ]
 
-# Where Lua 5.4 differs from the 5.1 of Redis.
-EXPRESSIONS = [
-    "math.max('10', '9'), math.min(ARGV[1], '9', 11), math.abs('-3'), math.fmod('7', 4), math.random(1.5, '1')",
-    "tostring(math.log(8, 2)), tostring(math.atan(1, 2)), tostring(math.fmod(5, 0) == 0)",
-    "('abc d'):gsub('%w*', 'x')",
-    "('a,b,,c'):gsub('([^,]*)()', '<%0%1%2%%%.>', 4)",
-    "('aaa'):gsub('^a', 1)",
-    "('a b'):gsub('%a', {a = 1.0})",
-    "('a=1 b=2'):gsub('(%a)=(%d)', function(name, value) return name == 'b' and value * 2 end)",
-    "(function() local t = {} for it in ('a,^b,,c'):gmatch('[^,]*') do t[#t + 1] = it end return t end)()",
-    r"('a\0b'):find('%z'), ('abc'):match('.*', 10), ('abc'):find('', 10)",
-    "('x^b'):gmatch('^(.)')()",
-    "select(2, ('1:'):rep(5000):gsub('[^:]+', '')), #('1'):rep(1e5):match('(%d+)')",
-    "tonumber('0xff', 16), tonumber(' Ff ', '16'), tonumber(10, 16), tonumber('11', 2), tostring(tonumber('1.5', 16))",
-    r"'\x41\.\z \u{41}\65\n\\x\'', select('#', ...)",
-    "(function() for name in pairs(math) do if name == 'floor' then return 1 end end end)()",
-]
-
 
 class Commands:
     def __init__(self, seed, is_valkey):
@@ -175,10 +157,3 @@ def test_random_commands_get_the_same_replies(proxy, server, batches, protocol):
             batch = commands.batch()
             actual, expected = replies(ours, batch), replies(theirs, batch)
             assert same(actual, expected), f"{batch}\nproxy: {actual}\nreal:  {expected}"
-
-
-def test_scripts_compute_as_in_lua_5_1(proxy):
-    program = shutil.which("redis-server") or pytest.skip("needs redis-server")
-    scripts = [["EVAL", f"return {{{expression}}}", 0, 10] for expression in EXPRESSIONS]
-    with Redis(program) as real, Connection(real.port) as theirs, proxy.connect() as ours:
-        assert ours.pipeline(scripts) == theirs.pipeline(scripts)

@@ -53,6 +53,15 @@ fn a_refusal_discards_the_writes_even_within_pcall() {
         "local t, s = {}, ('\\0'):rep(1e5) for i = 1, 50000 do t[i] = s end table.sort(t)",
         "redis.call('SET', KEYS[1], ('x'):rep(1e7)) local t = {} for i = 1, 20 do t[i] = redis.call('GET', KEYS[1]) end",
         "return load",
+        "return ('').dump",
+        "for name in pairs(math) do end",
+        "return #{1, nil, 3, nil}",
+        "return ('%d'):format(2^63)",
+        "return unpack({}, 1, 8000)",
+        "error(1)",
+        "local function f() f() end f()",
+        "table.sort({1, 1, 1, 1, 1}, function(a, b) return true end)",
+        "table.insert({}, -2e9, 1)",
         "return setmetatable",
         "return string.dump",
         "return ('a'):find('[' .. ('a'):rep(1e5) .. ']')",
@@ -79,7 +88,7 @@ fn a_script_changes_nothing_for_the_next() {
         "string.rep = 1",
         "table.insert(math, 1)",
         "_ENV = {}",
-        "__join.x = 1",
+        "KEYS = {}",
         "select(3, ...).x = 1",
         "\x1bLua",
         "local t = {} t[1] = t return t",
@@ -87,13 +96,13 @@ fn a_script_changes_nothing_for_the_next() {
     ] {
         assert!(matches!(run(&scripts, text).0, Reply::Error(_) | Reply::Refusal(_)), "{text}");
     }
-    assert_eq!(run(&scripts, "return string.rep('', 1e15) .. 'a'").0, Reply::text("a"));
+    assert_eq!(run(&scripts, "return string.rep('', 2e9) .. 'a'").0, Reply::text("a"));
 }
 
 #[test]
 fn a_result_is_not_converted_after_the_deadline() {
     let lua = Lua::new();
-    let result = Value::Table(lua.create_sequence_from([1]).unwrap());
+    let result = Value::Table(lua.create_sequence_from([1.0]).unwrap());
     assert_eq!(values::from_lua(&result, Instant::now() + 1_000 * TIME_MAX), Reply::Array(vec![Reply::Integer(1)]));
     assert!(matches!(values::from_lua(&result, Instant::now() - TIME_MAX), Reply::Refusal(_)));
 }

@@ -1,9 +1,9 @@
 //! Converts between replies and Lua values, by Redis's rules for RESP2.
 
-use std::time::Instant;
+use std::{ops::Range, time::Instant};
 
 use bytes::Bytes;
-use mlua::{Lua, MultiValue, Table, Value};
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::out_of_time;
 use crate::{
@@ -14,6 +14,8 @@ use crate::{
 /// Maximum nesting depth of a script's result, because a Lua table may contain itself.
 const DEPTH_MAX: usize = 64;
 
+const INTEGERS: Range<f64> = i64::MIN as f64..i64::MAX as f64;
+
 /// Converts the arguments of `redis.call` to a request.
 pub(super) fn request(arguments: &MultiValue) -> Result<Vec<Bytes>, Reply> {
     let mut bytes = 0;
@@ -22,7 +24,6 @@ pub(super) fn request(arguments: &MultiValue) -> Result<Vec<Bytes>, Reply> {
             bytes += text.as_bytes().len();
             if bytes > BUFFER_BYTES_MAX { Err(TOO_LARGE) } else { Ok(Bytes::copy_from_slice(&text.as_bytes())) }
         }
-        Value::Integer(number) => Ok(number.to_string().into()),
         Value::Number(number) => Ok(float_text(*number).into()),
         _ => Err(error("ERR Command arguments must be strings or integers")),
     };
@@ -59,9 +60,10 @@ pub(super) fn from_lua(value: &Value, deadline: Instant) -> Reply {
 /// Converts an error that a script has raised to a reply.
 pub(super) fn from_error(thrown: &Value) -> Reply {
     match thrown {
-        Value::Table(table) => error(text_of(table, "err").unwrap_or_else(|| "ERR unknown error".into())),
-        Value::String(text) => error(format!("ERR {}", text.to_string_lossy())),
+        Value::Table(table) => error(text_of(table, "err").map_or_else(|| "ERR unknown error".into(), lossy)),
+        Value::String(text) => error(format!("ERR {}", lossy(until_nul(text)))),
         Value::Error(failed) => refusal(format!("the script has failed: {failed}")),
+        Value::Number(number) => error(format!("ERR {}", float_text(*number))),
         _ => error("ERR unknown error"),
     }
 }
@@ -69,14 +71,22 @@ pub(super) fn from_error(thrown: &Value) -> Reply {
 fn convert(value: &Value, depth: usize, spare_bytes: &mut usize, deadline: Instant) -> Result<Reply, Reply> {
     let reply = match value {
         Value::Boolean(true) => Reply::Integer(1),
-        Value::Integer(number) => Reply::Integer(*number),
-        Value::Number(number) => Reply::Integer(*number as i64),
+        Value::Number(number) if INTEGERS.contains(number) => Reply::Integer(*number as i64),
+        // In Redis, the result depends on the CPU.
+        Value::Number(number) => {
+            return Err(refusal(format!(
+                "the script returns {number:e}, which is no 64-bit integer; it changed nothing"
+            )));
+        }
         Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Table(_) if depth == DEPTH_MAX => return Err(refusal("the script's result is nested too deeply")),
         Value::Table(_) if Instant::now() > deadline => return Err(out_of_time()),
         Value::Table(table) => match (text_of(table, "err"), text_of(table, "ok")) {
-            (Some(text), _) => error(text),
-            (None, Some(text)) => Reply::Status(text.into()),
+            (Some(text), _) => error(lossy(text)),
+            (None, Some(text)) => {
+                let text = String::from_utf8(text).map_err(|_| refusal("a script's status reply must be UTF-8"))?;
+                Reply::Status(text.into())
+            }
             (None, None)
                 if ["double", "map", "set", "big_number", "verbatim_string"].iter().any(|it| has(table, it)) =>
             {
@@ -98,8 +108,14 @@ fn convert(value: &Value, depth: usize, spare_bytes: &mut usize, deadline: Insta
 
 /// The shortest digits, with an exponent only where Redis uses one.
 fn float_text(number: f64) -> String {
+    if number == 0.0 {
+        return "0".to_owned();
+    }
+    if number.is_nan() {
+        return if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned();
+    }
     let scientific = format!("{number:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific.to_lowercase() };
+    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
     let (digits, exponent) =
         (mantissa.bytes().filter(u8::is_ascii_digit).count() as i32, exponent.parse().unwrap_or(0));
     let is_plain = match exponent + 1 - digits {
@@ -113,6 +129,15 @@ fn has(table: &Table, field: &str) -> bool {
     table.raw_get::<Value>(field).is_ok_and(|value| !value.is_nil())
 }
 
-fn text_of(table: &Table, field: &str) -> Option<String> {
-    table.raw_get::<Value>(field).ok()?.as_string().map(|text| text.to_string_lossy())
+fn text_of(table: &Table, field: &str) -> Option<Vec<u8>> {
+    table.raw_get::<Value>(field).ok()?.as_string().map(until_nul)
+}
+
+/// Redis passes statuses and errors on as C strings.
+fn until_nul(text: &LuaString) -> Vec<u8> {
+    text.as_bytes().iter().copied().take_while(|byte| *byte != 0).collect()
+}
+
+fn lossy(text: Vec<u8>) -> String {
+    String::from_utf8_lossy(&text).into_owned()
 }
