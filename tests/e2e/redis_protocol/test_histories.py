@@ -28,8 +28,8 @@ SCRIPT = "local value = (redis.call('GET', KEYS[1]) or '') .. ARGV[1] redis.call
 class SiteProxy(Proxy):
     """A proxy that its callers still reach when its site is cut off."""
 
-    def __init__(self, sites, site, endpoints):
-        super().__init__(endpoints, "--database=0=data", timeout="1s")
+    def __init__(self, sites, site, endpoints, timeout="1s"):
+        super().__init__(endpoints, "--database=0=data", timeout=timeout)
         self.sites, self.site = sites, site
 
     def start(self):
