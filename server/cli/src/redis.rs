@@ -60,7 +60,7 @@ pub struct Redis {
 
     /// After SIGTERM, fail /health/ready but keep serving for this long, so that load balancers can move callers away.
     /// A second signal ends the wait.
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = delay)]
     shutdown_delay: Duration,
 
     /// Refuse further connections.
@@ -163,6 +163,10 @@ pub(crate) fn not_started(error: io::Error) -> CommandError {
         _ => Exit::Failed,
     };
     CommandError::new(exit, error.to_string())
+}
+
+fn delay(text: &str) -> Result<Duration, String> {
+    if matches!(text.trim(), "0" | "0s" | "0ms") { Ok(Duration::ZERO) } else { arguments::duration(text) }
 }
 
 fn database(text: &str) -> Result<(u16, Database), String> {

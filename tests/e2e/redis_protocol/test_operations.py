@@ -66,7 +66,7 @@ def test_after_sigterm_the_proxy_is_unready_but_serves_until_the_delay_or_a_seco
         assert proxy.process.wait(60) == 0
 
 
-@pytest.mark.parametrize(("number", "delay"), [(signal.SIGTERM, "100ms"), (signal.SIGINT, "1h")])
+@pytest.mark.parametrize(("number", "delay"), [(signal.SIGTERM, "0s"), (signal.SIGINT, "1h")])
 def test_one_signal_stops_the_proxy(cluster: Cluster, number: signal.Signals, delay: str) -> None:
     with Proxy(cluster.endpoints, DATABASE, f"--shutdown-delay={delay}") as proxy:
         proxy.process.send_signal(number)
