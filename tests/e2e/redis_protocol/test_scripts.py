@@ -44,7 +44,7 @@ end
 return report(pcall(function() return EXPRESSION end))
 """
 
-# Each capital letter in angle brackets is replaced with one of its choices: N for numbers, I for indexes, S for strings,
+# Each letter in angle brackets is replaced with one of its choices: N for numbers, I for indexes, S for strings,
 # P for patterns, F for formats, T for tables, and V for any value.
 GRAMMAR = {
     # 5.1 can confuse the literals 0 and -0, so zeros are computed.
@@ -56,24 +56,25 @@ GRAMMAR = {
     """,
     "I": "1 | 1 | 2 | 2 | 3 | 4 | 9 | #'' | (-1) | (-2) | (-9) | 1.5 | (-1.5) | '2' | nil | <N>",
     "S": r"""
-        '' | 'a' | 'abc' | 'a,b,,c' | 'Hello World' | 'a\0b' | '\0' | ' 12 ' | '1.5e3' | '0x1p4' | '0x.8' | '-nan' | '1e'
-        'Infinity' | 'nan(1)' | '1 2' | '+.5' | '--1' | '0x' | 'ff' | '0XfF' | 'zz' | '101' | '\v7\f' | '(a(b)c)' | '\255\128'
-        '"\\\n\r' | 'ffffffffffffffff' | '10000000000000001' | '9223372036854775808' | ('x\0'):rep(60) | 'a.b^%' | [[\n]]
+        '' | 'a' | 'abc' | 'a,b,,c' | 'Hello World' | 'a\0b' | '\0' | ' 12 ' | '1.5e3' | '0x1p4' | '0x.8'
+        'Infinity' | 'nan(1)' | '1 2' | '+.5' | '--1' | '0x' | 'ff' | '0XfF' | 'zz' | '101' | '\v7\f'
+        '-nan' | '1e' | '(a(b)c)' | '\255\128' | 'a.b^%' | [[\n]]
+        '"\\\n\r' | 'ffffffffffffffff' | '10000000000000001' | '9223372036854775808' | ('x\0'):rep(60)
         (<N> .. '') | (<S> .. <S>) | (<S> .. <N> .. <N>)
     """,
     "P": r"""'<p>' | '<p><p>' | '<p><p><p>' | '^<p><p>' | '<p>$' | '(<p>)<p>' | '(<p>)(<p>)' | '' | <S>""",
     "p": r"""
-        a | b | , | . | .- | .* | a? | %a+ | %d* | %s | %w- | %z | %Z | %p | %x+ | %u | [^,]* | [a-c] | []] | [%z-b] | \0
-        %b() | %f[%w] | %f[%z] | () | %1 | %. | % | ( | ) | [ | ^ | * | %g
+        a | b | , | . | .- | .* | a? | %a+ | %d* | %s | %w- | %z | %Z | %p | %x+ | %u | [^,]* | [a-c] | []] | [%z-b]
+        \0 | %b() | %f[%w] | %f[%z] | () | %1 | %. | % | ( | ) | [ | ^ | * | %g
     """,
     "F": r"""'%<f>' | '%<f>' | '<%<f>\0%<f>>' | '%%%<f>' | <S>""",
     "f": """
-        d | i | u | c | 5c | o | x | #X | 05d | +d | -5d | .3d | e | .0f | 10.3f | g | .14g | #G | s | s | 5s | .2s | -8s
-        q | a | p | F | 05s | 100d | .100f | ------d | ld | 5% | +x
+        d | i | u | c | 5c | o | x | #X | 05d | +d | -5d | .3d | e | .0f | 10.3f | g | .14g | #G | s | s | 5s
+        .2s | -8s | q | a | p | F | 05s | 100d | .100f | ------d | ld | 5% | +x
     """,
     "T": """
-        {} | {1} | {3, 1, 2} | {'b', 'a', 'c', 'a'} | {1, 'a', 2.5} | {<N>, <N>, <N>, <N>} | {<S>, <S>, <S>} | {<V>, <V>}
-        {1, nil, 3} | {1, 2, nil, 4, nil} | {[1] = 1, [2] = 2} | {[#''] = 0, 1} | {a = 1}
+        {} | {1} | {3, 1, 2} | {'b', 'a', 'c', 'a'} | {1, 'a', 2.5} | {<N>, <N>, <N>, <N>} | {<S>, <S>, <S>}
+        {<V>, <V>} | {1, nil, 3} | {1, 2, nil, 4, nil} | {[1] = 1, [2] = 2} | {[#''] = 0, 1} | {a = 1}
     """,
     "V": "<N> | <N> | <S> | <S> | nil | true | false | {1}",
     "E": """
@@ -82,13 +83,14 @@ GRAMMAR = {
         tonumber(<V>) | tonumber(<S>) | tonumber(<S>, <b>) | tonumber(<V>, <b>) | type(<V>) | assert(<V>, <V>)
         select(<I>, 1, 2, 3) | unpack(<T>) | unpack(<T>, <I>, <I>) | rawget(<T>, <V>) | rawequal(<V>, <V>)
         all(ipairs(<T>)) | all(pairs({<V>, <V>})) | next({[<N>] = 1}) == nil | ({[<N>] = 1})[<N>] | (pcall(error, <V>))
-        math.<m>(<N>) | math.<m>(<N>) | math.<m>(<V>) | math.<n>(<N>, <N>) | math.<n>(<V>, <V>) | math.max(<N>, <N>, <N>)
+        math.<m>(<N>) | math.<m>(<N>) | math.<m>(<V>) | math.<n>(<N>, <N>) | math.<n>(<V>, <V>)
         math.random(<I>, <I>) * 0 == 0 | math.random(<I>) * 0 == 0 | string.<s>(<V>) | string.char(<I>, <N>)
         string.byte(<S>, <I>, <I>) | string.sub(<S>, <I>, <I>) | string.sub(<V>, <V>) | string.rep(<V>, <r>, ',')
         string.find(<S>, <P>) | string.find(<S>, <P>, <I>, <V>) | string.match(<S>, <P>) | (<S>):match(<P>, <I>)
         all(string.gmatch(<S>, <P>)) | string.gsub(<S>, <P>, <R>) | string.gsub(<S>, <P>, <R>, <I>)
         string.format(<F>, <V>, <V>) | string.format(<F>, <N>, <N>) | string.format(<F>, <S>) | table.getn(<T>)
         table.concat(<T>, <V>) | table.concat(<T>, ',', <I>, <I>) | after(table.insert, <T>, <V>)
+        math.max(<N>, <N>, <N>)
         after(table.insert, <T>, <I>, <V>) | after(table.remove, <T>) | after(table.remove, <T>, <I>)
         after(table.sort, <T>) | after(table.sort, <T>, function(a, b) return a <c> b end) | <l>()
         redis.sha1hex(<V>) | redis.error_reply(<V>).err | redis.status_reply(<V>).ok | redis.log(<I>, 'x')
@@ -100,7 +102,9 @@ GRAMMAR = {
     "m": "abs | acos | asin | atan | ceil | cos | deg | exp | floor | log | log10 | modf | rad | sin | sqrt | tan",
     "n": "atan | atan2 | fmod | log | max | min | mod | pow",
     "r": "2 | 2.9 | '3' | (-1) | nil",
-    "R": r"""'x' | '<%0>' | '%1%1' | '%2' | '%%%.' | 'a%' | '\0' | <V> | {a = 1, [1] = 'one', b = false, c = {}} | tostring""",
+    "R": r"""
+        'x' | '<%0>' | '%1%1' | '%2' | '%%%.' | 'a%' | '\0' | <V> | {a = 1, [1] = 'one', b = false, c = {}} | tostring
+    """,
     "s": "byte | len | lower | reverse | upper",
 }
 
@@ -158,8 +162,9 @@ return {redis.call('ECHO', 10 / 2), redis.call('ECHO', 1 / 0), redis.call('ECHO'
 """.strip().splitlines()
 SCRIPTS += ["local f = tostring\n(f)(1)", "local function f\n(a)\n(a)() end return 1", "return\n(1) +\n(2)"]
 
-# Redis 7.0 prints these with more digits than its successors.
-VALKEY_SCRIPTS = [f"return redis.call('ECHO', {it})" for it in ("0.1", "1/3", "1e21", "1e-7", "2^63", "tonumber('-0')")]
+# Redis 7.0 prints these differently from its successors.
+NUMBERS = ["0.1", "1/3", "1e21", "1e-7", "2^60", "-2^62", "2^62 + 1024", "2^63", "tonumber('-0')"]
+VALKEY_SCRIPTS = [f"return redis.call('ECHO', {number})" for number in NUMBERS]
 
 
 def expand(symbol: str, chance: random.Random, depth: int = 0) -> str:

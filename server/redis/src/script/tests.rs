@@ -32,6 +32,7 @@ fn numbers_are_printed_as_in_lua_5_1() {
             "redis.call('ECHO', 1e21) .. redis.call('ECHO', 1e-7) .. redis.call('ECHO', 1e15)",
             "1e+211e-71000000000000000",
         ),
+        ("redis.call('ECHO', 2^60) .. ' ' .. 1 % 0.1", "1152921504606846976 0"),
         ("(('a'):rep(2000) .. ':b'):match('^.-:(.*)$')", "b"),
         ("string.format('%d%% %s %5.1f', 3.9, 4/2, 1)", "3% 2   1.0"),
         ("table.concat({4/2, 'a'}, 2/2)", "21a"),

@@ -106,10 +106,10 @@ fn convert(value: &Value, depth: usize, spare_bytes: &mut usize, deadline: Insta
     Ok(reply)
 }
 
-/// The shortest digits, with an exponent only where Redis uses one.
+/// As in Redis: all digits of an integer up to 2^62, and otherwise the shortest that identify the number.
 fn float_text(number: f64) -> String {
-    if number == 0.0 {
-        return "0".to_owned();
+    if number.fract() == 0.0 && number.abs() <= (i64::MAX / 2) as f64 {
+        return (number as i64).to_string();
     }
     if number.is_nan() {
         return if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned();
@@ -119,7 +119,7 @@ fn float_text(number: f64) -> String {
     let (digits, exponent) =
         (mantissa.bytes().filter(u8::is_ascii_digit).count() as i32, exponent.parse().unwrap_or(0));
     let is_plain = match exponent + 1 - digits {
-        0.. => number.abs() <= (i64::MAX / 2) as f64 || exponent < digits + 7,
+        0.. => exponent < digits + 7,
         scale => scale > -7 || exponent.abs() < 4,
     };
     if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
