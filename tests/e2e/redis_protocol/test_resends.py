@@ -6,7 +6,6 @@ connection goes to the other proxy. Each proxy has a network namespace of its ow
 
 import random
 import re
-import signal
 import socket
 import threading
 import time
@@ -150,12 +149,12 @@ def outcome(call: Callable[..., object], *arguments: object) -> object:
 
 def inject(fault: str, proxy: ClockedProxy, workload: Workload) -> None:
     if fault in ("frozen", "suspended"):
-        with workload.without_appends():
-            proxy.process.send_signal(signal.SIGSTOP)
-        time.sleep(OUTAGE_SECONDS)
-        # The clocks of a paused virtual machine stop too.
-        proxy.clock.lose(OUTAGE_SECONDS - 0.1 if fault == "suspended" else 0)
-        proxy.process.send_signal(signal.SIGCONT)
+        with ExitStack() as stack:
+            with workload.without_appends():
+                stack.enter_context(proxy.frozen())
+            time.sleep(OUTAGE_SECONDS)
+            # The clocks of a paused virtual machine stop too.
+            proxy.clock.lose(OUTAGE_SECONDS if fault == "suspended" else 0)
     elif fault == "cut off":
         proxy.sites.cut(proxy.site)
         time.sleep(OUTAGE_SECONDS)
