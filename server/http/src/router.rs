@@ -190,8 +190,7 @@ impl Connection {
 /// Answers any request. Those for single keys take a shorter way than the others: most are.
 pub(super) async fn serve(connection: &Rc<Connection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let agent = || head.headers.get(header::USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()));
-    connection.caller.introduce(|| agent().unwrap_or_default().into_owned());
+    connection.caller.introduce(head.headers.get(header::USER_AGENT).map_or(&[], HeaderValue::as_bytes));
     let (version, (body, rest)) = (head.version, received(&head.headers, body));
     let mut response = answer(connection, head, body).await;
     if let Some(rest) = rest

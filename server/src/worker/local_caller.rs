@@ -3,7 +3,7 @@
 //! admission control, authorization and metrics as RPC requests.
 
 use std::{
-    cell::{Cell, OnceCell, RefCell},
+    cell::{Cell, RefCell},
     net::SocketAddr,
     rc::Rc,
     sync::{Arc, PoisonError},
@@ -60,8 +60,8 @@ pub struct LocalCaller {
     origin: Origin,
     /// The name of the interface that serves the connection.
     interface: &'static str,
-    /// The name that the caller gave in its first request.
-    agent: OnceCell<String>,
+    /// The name that the caller gave in its latest request.
+    agent: RefCell<Vec<u8>>,
     known: RefCell<Option<Known>>,
     /// After an `overloaded` error, this caller's attempts fail immediately until this time.
     refused_until: Cell<Option<Instant>>,
@@ -145,7 +145,7 @@ impl WorkerHandle {
             quota,
             origin,
             interface,
-            agent: OnceCell::new(),
+            agent: RefCell::default(),
             known: RefCell::default(),
             refused_until: Cell::default(),
             end: Rc::default(),
@@ -171,9 +171,13 @@ impl LocalCaller {
         replies
     }
 
-    /// Names the caller for `quorate clients` and `quorate slow`. Only the first name counts.
-    pub fn introduce(&self, agent: impl FnOnce() -> String) {
-        self.agent.get_or_init(agent);
+    /// Names the caller for `quorate clients` and `quorate slow`. The name can change with each request, because a
+    /// proxy sends those of many callers over one connection.
+    pub fn introduce(&self, agent: &[u8]) {
+        if *self.agent.borrow() != agent {
+            self.agent.replace(agent.to_vec());
+            self.known.take();
+        }
     }
 
     /// Counts a request toward the caller's rate, if another client executes it on the caller's behalf.
@@ -372,8 +376,8 @@ impl LocalCaller {
             }
             return Err(failure);
         }
-        let agent = self.agent.get().map_or("", String::as_str);
-        let caller = Caller::recognise_agent(access, &self.origin, token, self.interface, agent)?;
+        let agent = String::from_utf8_lossy(&self.agent.borrow()).into_owned();
+        let caller = Caller::recognise_agent(access, &self.origin, token, self.interface, &agent)?;
         let (ended, end) = (caller.ended(), Rc::clone(&self.end));
         let watch = spawn_local(async move {
             ended.await;

@@ -8,7 +8,8 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from itertools import count
 from threading import Event
 from typing import Any
@@ -205,6 +206,15 @@ def test_http_callers_are_named_until_there_are_too_many(node: Node) -> None:
     listed = run(node, "clients")
     assert "HTTP (other callers)" in listed
     assert "quorate-http" not in listed
+
+
+def test_callers_that_share_a_proxys_connection_are_told_apart(node: Node) -> None:
+    with closing(HTTPConnection(node.url.removeprefix("http://"), timeout=WAIT_SECONDS)) as connection:
+        for agent in ("first/1", "second/1", "second/1"):
+            connection.request("GET", "/v1/buckets/b/keys/absent", headers={"User-Agent": agent})
+            connection.getresponse().read()
+        [listed] = json.loads(node.fetch("/v1/clients"))
+    assert [it["operations"] for it in listed["clients"] if it["agent"] == "second/1"] == [2]
 
 
 def test_disk_finds_an_oversized_change_log_before_and_after_a_checkpoint() -> None:
