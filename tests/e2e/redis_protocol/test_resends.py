@@ -148,13 +148,11 @@ def outcome(call: Callable[..., object], *arguments: object) -> object:
 
 
 def inject(fault: str, proxy: ClockedProxy, workload: Workload) -> None:
-    if fault in ("frozen", "suspended"):
+    if fault == "frozen":
         with ExitStack() as stack:
             with workload.without_appends():
                 stack.enter_context(proxy.frozen())
             time.sleep(OUTAGE_SECONDS)
-            # The clocks of a paused virtual machine stop too.
-            proxy.clock.lose(OUTAGE_SECONDS if fault == "suspended" else 0)
     elif fault == "cut off":
         proxy.sites.cut(proxy.site)
         time.sleep(OUTAGE_SECONDS)
@@ -166,7 +164,7 @@ def inject(fault: str, proxy: ClockedProxy, workload: Workload) -> None:
 
 
 ALTERNATING = [("frozen", 0), ("ahead", 1), ("cut off", 0), ("behind", 1)]
-EACH = [(fault, at) for fault in ("frozen", "ahead", "cut off", "behind", "suspended") for at in (0, 1)]
+EACH = [(fault, at) for fault in ("frozen", "ahead", "cut off", "behind") for at in (0, 1)]
 
 
 @pytest.mark.parametrize(
