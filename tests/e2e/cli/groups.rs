@@ -172,7 +172,7 @@ fn scan_and_delete_point_to_groups_and_a_new_cluster_does_not_warn_of_old_client
     wait_until("scan has a hint", || run("kv scan --bucket views").err.contains("kv list --bucket views -- ann"));
     wait_until("delete has a hint", || {
         let deleted = run("kv delete ann --bucket views");
-        deleted.err.contains("kv group clear --bucket views -- ann") && deleted.text().is_empty()
+        deleted.err.contains("kv group clear --bucket views -- ann") && deleted.text() == "no value found\n"
     });
     assert!(run("kv list --bucket views -- ann").text().contains('1'));
     assert_eq!(run("kv scan --bucket other").err, "");
