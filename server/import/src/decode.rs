@@ -6,7 +6,7 @@ use std::{
 };
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
-use encoding_rs::{Encoding, ISO_8859_4, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, ISO_8859_4, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1250, WINDOWS_1252, WINDOWS_1257};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
 
@@ -16,6 +16,9 @@ pub(crate) const READ_BYTES: usize = 256 << 10;
 
 /// The number of bytes needed to recognise compression and byte order marks.
 const SIGNATURE_BYTES: usize = 16;
+
+/// The number of non-ASCII bytes from which `chardetng` tells the Latin code pages apart.
+const EVIDENCE_BYTES: usize = 16;
 
 /// Accented letters in the code pages of DOS and the Macintosh, which `chardetng` would take for windows-1252.
 const FOREIGN_LETTERS: &[u8] = b"\x82\x83\x84\x87\x88\x89\x8a\x8b\x8e\x95\x98\x9a\x9b\x9f";
@@ -138,8 +141,11 @@ fn is_western(head: &[u8]) -> bool {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     detector.feed(head, false);
     let guess = detector.guess(None, Utf8Detection::Allow);
-    // In a short text, "ï" and "ì" look like ISO-8859-4, which no spreadsheet writes.
-    guess == ISO_8859_4 || guess.decode(head).0 == WINDOWS_1252.decode(head).0
+    let western = WINDOWS_1252.decode(head).0;
+    // With little evidence, the detector takes "ø", "ì" and "ï" for rarer Baltic and Czech letters.
+    let is_mistaken = guess == ISO_8859_4 || guess == WINDOWS_1257 || guess == WINDOWS_1250 && western.contains('ï');
+    is_mistaken && head.iter().filter(|byte| !byte.is_ascii()).count() < EVIDENCE_BYTES
+        || guess.decode(head).0 == western
 }
 
 /// Whether text contains a non-ASCII character in UTF-8.

@@ -47,6 +47,10 @@ pub(super) struct RedisOptions {
     #[arg(long, help_heading = "Redis")]
     hash_numbers: bool,
 
+    /// Keep all fields of hashes as strings, which is the default.
+    #[arg(long, conflicts_with = "hash_numbers", help_heading = "Redis")]
+    hash_strings: bool,
+
     /// Copy lists that were built with RPUSH, whose oldest element is the head. Lists need this or --reverse-lists.
     #[arg(long, conflicts_with = "reverse_lists", help_heading = "Redis")]
     forward_lists: bool,

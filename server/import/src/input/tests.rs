@@ -483,6 +483,8 @@ fn only_western_text_is_guessed() {
         "Noël",
         "Größe",
         "Loïc",
+        "Anaïs, Hélène",
+        "Tromsø",
         "20 °C",
         "it’s",
     ] {
