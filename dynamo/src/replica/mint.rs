@@ -214,10 +214,12 @@ fn mint_plain(
 }
 
 /// The value of an `lww` key that stays visible if a delete's context does not cover it. The tombstone must then rank
-/// below it. A delete without a context, which has just read the key, spares nothing.
+/// below it. A delete without a context, which has just read the key, spares nothing. Neither does a replica that has
+/// missed what was read, because its winner may have lost to that.
 fn spared_by_delete(object: &Object, write: &Write, now: u64) -> Option<Dot> {
-    let has_context = matches!(write.basis, MintBasis::Context(_)) && write.fencing.read.is_none();
-    if write.rule != ConflictRule::LastWriterWins || write.content != Content::Tombstone || !has_context {
+    let MintBasis::Context(seen) = &write.basis else { return None };
+    let is_delete = write.rule == ConflictRule::LastWriterWins && write.content == Content::Tombstone;
+    if !is_delete || write.fencing.read.is_some() || !object.context.includes(&seen.context) {
         return None;
     }
     let winner = object.plain_winner().filter(|winner| winner.content.bytes().is_some() && !winner.is_expired(now));

@@ -48,3 +48,13 @@ fn a_value_that_had_lost_is_not_revealed() {
     node.mint(at(3_000, &key, Content::Tombstone, seen));
     assert!(shown(&node, &key).is_empty());
 }
+
+#[test]
+fn a_replica_that_missed_the_deleted_value_does_not_reveal_its_older_one() {
+    let (key, mut node, mut other) = key_and_two_nodes();
+    node.mint(at(1_000, &key, value("older"), MintBasis::Local));
+    other.mint(at(2_000, &key, value("read"), MintBasis::Local));
+    let seen = MintBasis::Context(other.object(&key).seen());
+    other.merge(&key, &node.mint(at(3_000, &key, Content::Tombstone, seen)).record);
+    assert!(shown(&node, &key).is_empty() && shown(&other, &key).is_empty());
+}

@@ -19,6 +19,7 @@ use crate::{
         context::{OperationState, Shared, Transition},
     },
     ident::WriteId,
+    layout::ConflictRule,
     operation::{Action, Basis, Outcome, Reply},
     quorum::ReplicaIndex,
     record,
@@ -67,6 +68,7 @@ pub(in crate::coordinator) fn applies(coordinator: ReplicaIndex, state: &Operati
     let is_plain = state.writes() && !consistency.is_strong && !operation.action.is_conditional();
     // With W = 1, the coordinator would not read from a majority first.
     let may_read = match &operation.action {
+        Action::Delete { basis: Basis::Context(_), .. } if consistency.rule == ConflictRule::LastWriterWins => true,
         Action::Put { basis: Basis::Context(token), .. } | Action::Delete { basis: Basis::Context(token), .. } => {
             token::unverified(token).is_ok_and(|seen| seen.guard.is_some())
         }
