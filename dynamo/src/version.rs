@@ -177,6 +177,11 @@ impl Version {
         self.expires == EXPIRES_EMPTIED
     }
 
+    /// Whether `expires` is a time, rather than a mark or never.
+    pub fn has_expiry(&self) -> bool {
+        !matches!(self.expires, 0 | EXPIRES_LIFTED) && !self.is_emptied()
+    }
+
     /// Whether it is an expired value without its bytes ([`Object::strip`]). A delete has no expiry.
     pub fn is_stripped(&self) -> bool {
         self.expires != 0 && self.content == Content::Tombstone
@@ -207,7 +212,7 @@ impl Content {
     }
 
     /// For comparing contents without their bytes: whether there is a value, and its hash.
-    fn digest(&self) -> (bool, u128) {
+    pub(crate) fn digest(&self) -> (bool, u128) {
         match self {
             Self::Value { hash, .. } => (true, *hash),
             Self::Tombstone => (false, 0),

@@ -10,7 +10,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Mark, State, retention::TTL_LANES, update::Attempt};
+use super::{Item, Mark, State, retention::TTL_LANES, update::Attempt};
 use crate::{
     bug::{self, Bug},
     version::{EXPIRES_LIFTED, Object, Version},
@@ -146,12 +146,22 @@ impl Object {
                 true => theirs.deleted_at().is_some_and(|at| lifetime.expiry.clock < at && at <= version.clock),
                 false => Lifetime::of(other, &theirs).overrides(&lifetime),
             };
-            has_ended && state.lane(SETTER_LANE).all(|mark| theirs.has_seen(mark.dot))
+            has_ended && state.has_inherited_ttl_from(&theirs)
         })
     }
 }
 
 impl State {
+    /// Whether it has gained content since `other`, from updates that did not set a TTL.
+    fn has_inherited_ttl_from(&self, other: &Self) -> bool {
+        let mut content = self.entries.iter().filter(|it| !matches!(it.item, Item::Note(_) | Item::Reset { .. }));
+        // Releases up to 0.4.0 do not record that they set a TTL, but neither do they renew the mark of the expiry.
+        let is_recorded = self.lane(SET_LANE).any(|mark| !other.has_seen(mark.dot));
+        is_recorded
+            && self.lane(SETTER_LANE).all(|mark| other.has_seen(mark.dot))
+            && content.any(|entry| !other.has_seen(entry.dot))
+    }
+
     /// When an empty state lost its TTL. Removing the last entry is no delete, and keeps the record of the TTL.
     fn deleted_at(&self) -> Option<u64> {
         self.lane(SET_LANE).filter(|mark| mark.operation.sequence == 0).map(|mark| mark.tick).max()

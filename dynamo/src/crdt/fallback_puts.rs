@@ -1,15 +1,17 @@
 //! Lets a map's put that a fallback has applied replace the owners' increments, which it could not read.
 //!
 //! Increments add to an integer that was put, so setting a count of 3 to 5 would otherwise give 8. The fallback marks its
-//! state. When the versions are joined, the put removes its field from each version that was written before it. A version
+//! state. When the versions are joined, the put removes the increments of each version that was written before it. A version
 //! that was written later is concurrent in time too, and its increments count.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
-    Entry, Item, State, integer,
+    Entry, Item, Kind, State,
+    attempts::Note,
+    integer,
     retention::FALLBACK_PUT_LANE,
     update::{Attempt, Change, Update},
 };
@@ -40,12 +42,34 @@ impl State {
         let is_counted = |put: &&Entry| {
             let rest = &other.entries[other.entries.partition_point(|entry| entry.field < put.field)..];
             let mut field = rest.iter().take_while(|entry| entry.field == put.field);
-            field.any(|entry| !self.has_seen(entry.dot) && !matches!(entry.item, Item::Register { .. }))
+            field.any(|entry| entry.is_increment() && !self.has_seen(entry.dot))
         };
         self.entries.iter().filter(is_later_put).filter(is_counted).map(|put| put.field.name.clone()).collect()
     }
 
+    /// Removes the increments of these fields, as a put does. Other puts stay, and lose by their clocks.
+    pub(super) fn remove_increments(&mut self, names: &BTreeSet<Bytes>, attempt: &Attempt) {
+        let (dot, mut entries) = (self.begin(attempt), Vec::with_capacity(self.entries.len()));
+        for field in self.by_field() {
+            if names.contains(&field[0].field.name) && field[0].field.kind == Kind::Map {
+                entries.extend(field.iter().filter(|entry| matches!(entry.item, Item::Register { .. })).cloned());
+                entries.extend(self.remains(field, dot, true));
+            } else {
+                entries.extend_from_slice(field);
+            }
+        }
+        entries.sort();
+        entries.dedup();
+        self.entries = entries;
+    }
+
     fn first_fallback_put(&self) -> Option<u64> {
         self.lane(FALLBACK_PUT_LANE).map(|mark| mark.tick).min()
+    }
+}
+
+impl Entry {
+    fn is_increment(&self) -> bool {
+        matches!(self.item, Item::Share { .. } | Item::Pending { .. } | Item::Note(Note { amount: Some(_), .. }))
     }
 }

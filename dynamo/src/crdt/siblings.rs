@@ -8,7 +8,7 @@
 //! A version whose state is empty is stored as expired ([`Version::is_emptied`]), so that reads and garbage collection
 //! treat it like a tombstone. It is always merged, because it records what was removed.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 use core::{cmp::Reverse, mem};
 
 use bytes::Bytes;
@@ -179,9 +179,9 @@ impl JoinedState {
         for at in 0..parts.len() {
             let Part { state, version, .. } = &parts[at];
             let names = parts.iter().flat_map(|other| other.state.fields_put_over(state, version.clock));
-            let changes: Vec<Change> = names.map(Change::Remove).collect();
-            if !changes.is_empty() {
-                parts[at].remove(&Update { kind: Kind::Map, changes });
+            let names: BTreeSet<Bytes> = names.collect();
+            if !names.is_empty() {
+                parts[at].remove_increments(&names);
             }
         }
         joined.endings = parts.iter().flat_map(|part| part.state.endings()).collect();
@@ -201,8 +201,7 @@ impl JoinedState {
         while let Some(at) = joined.expired.iter().position(|part| joined.continues(part)) {
             let mut part = joined.expired.remove(at);
             if ended.contains(&part.version.dot) {
-                let kind = part.state.kind().unwrap_or(Kind::Set);
-                part.remove(&Update { kind, changes: Vec::from([Change::Clear]) });
+                part.clear();
             }
             joined.add(part, false);
         }
@@ -338,14 +337,24 @@ impl Part {
         live().any(is_outdated) && live().all(|other| is_outdated(other) || !continues(other))
     }
 
-    /// Removes content that has expired or was overwritten. The writer is derived from the version and the update, so that
-    /// all replicas make the same removal.
-    fn remove(&mut self, update: &Update) {
-        let Content::Value { hash, .. } = self.version.content else { return };
-        let attempt = Attempt::only(Dot { actor: Actor((hash ^ value_hash(&update.encode())) as u64), seq: 1 });
+    /// Turns its expiry into a removal of its content.
+    fn clear(&mut self) {
+        let update = Update { kind: self.state.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) };
         let mut cleared = self.state.clone();
-        if cleared.apply(update, &Attempt { has_notes: self.state.is_extended(), ..attempt }).is_ok() {
+        if cleared.apply(&update, &self.derived_attempt(u128::MAX)).is_ok() {
             self.state = cleared;
         }
+    }
+
+    fn remove_increments(&mut self, names: &BTreeSet<Bytes>) {
+        let hash = names.iter().fold(0, |hash, name| hash ^ value_hash(name));
+        self.state.remove_increments(names, &self.derived_attempt(hash));
+    }
+
+    /// Its writer is derived from the version and a hash of the change, so that all replicas make the same change.
+    fn derived_attempt(&self, change: u128) -> Attempt {
+        let (_, hash) = self.version.content.digest();
+        let attempt = Attempt::only(Dot { actor: Actor((hash ^ change) as u64), seq: 1 });
+        Attempt { has_notes: self.state.is_extended(), ..attempt }
     }
 }

@@ -359,7 +359,7 @@ impl State {
 
     /// The entries that remain after a field is removed: resets of other writers' shares, and notes. Overwriting a
     /// value does not cancel its other attempts, or two retried puts could cancel each other.
-    fn remains(&self, field: &[Entry], dot: Dot, is_overwritten: bool) -> Vec<Entry> {
+    pub(super) fn remains(&self, field: &[Entry], dot: Dot, is_overwritten: bool) -> Vec<Entry> {
         let remains = |entry: &Entry| match entry.item {
             Item::Share { since, total } if entry.dot.writer != dot.writer && !bug::is_on(Bug::RemovedShareReturns) => {
                 let item = Item::Reset { share: entry.dot, since, total, tick: self.tick };

@@ -232,3 +232,14 @@ fn the_ttl_of_the_next_incarnation_applies_to_an_update_whose_ttl_was_lifted() {
     object.merge(&current);
     assert_eq!([1_999, 2_000].map(|now| found(&object, Kind::Set, now)), [Some((2, 2_000)), None]);
 }
+
+#[test]
+fn a_removal_after_a_missed_delete_does_not_make_a_concurrent_addition_permanent() {
+    let ([mut a, _], mut object, current) = deleted(Kind::Set);
+    let ([.., mut c], mut apart) = (replicas::<3>(Bounds::DEFAULT), Object::new());
+    mint(&mut apart, &mut c, &addition(Kind::Set, "apart"), 50, 850);
+    mint(&mut object, &mut a, &Update { kind: Kind::Set, changes: vec![Change::Remove(text("other"))] }, 300, 0);
+    object.merge(&current);
+    object.merge(&apart);
+    assert_eq!([800, 900].map(|now| found(&object, Kind::Set, now).is_some()), [true, false]);
+}

@@ -18,13 +18,18 @@ fn increment(object: &mut Object, replica: &mut Replica, name: &str, by: i64, no
     mint(object, replica, &Update { kind: Kind::Map, changes: vec![Change::Increment(text(name), by)] }, now, 0);
 }
 
-/// A key that has only a put of 5 into the field `tea`, at the clock 200.
-fn put(replica: &mut Replica, is_by_fallback: bool) -> Object {
+/// Puts 5 into the field `tea`.
+fn attempt_put(object: &mut Object, attempt: &Attempt) {
     let update = Update { kind: Kind::Map, changes: vec![Change::Put(text("tea"), text("5"))] };
-    let attempt = Attempt { clock: 200, is_by_fallback, ..replica.attempt(OpId::NONE, false) };
+    let content = JoinedState::of(object, attempt.clock).update(&update, attempt, attempt.clock, 0).unwrap().content;
+    object.versions.clear();
+    object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock: attempt.clock, expires: 0, content });
+}
+
+/// A key that has only that put, at the clock 200.
+fn put(replica: &mut Replica, is_by_fallback: bool) -> Object {
     let mut object = Object::new();
-    let content = JoinedState::of(&object, 200).update(&update, &attempt, 200, 0).unwrap().content;
-    object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock: 200, expires: 0, content });
+    attempt_put(&mut object, &Attempt { clock: 200, is_by_fallback, ..replica.attempt(OpId::NONE, false) });
     object
 }
 
@@ -57,4 +62,15 @@ fn later_increments_count_and_so_do_all_that_an_owner_has_missed() {
         object.merge(&put(&mut other, is_by_fallback));
         assert_eq!(counts(&object), [8]);
     }
+}
+
+#[test]
+fn it_does_not_cancel_its_own_earlier_attempt() {
+    let ([mut owner, mut fallback], operation) = (replicas(Bounds::DEFAULT), OpId { client: 7, sequence: 2 });
+    let (mut object, mut hint) = (Object::new(), Object::new());
+    attempt_put(&mut object, &Attempt { clock: 100, ..owner.attempt(operation, true) });
+    increment(&mut object, &mut owner, "tea", 3, 150);
+    attempt_put(&mut hint, &Attempt { clock: 200, is_by_fallback: true, ..fallback.attempt(operation, true) });
+    object.merge(&hint);
+    assert_eq!(counts(&object), [5]);
 }

@@ -78,7 +78,7 @@ fn version_json(version: &Version, now: u64) -> Value {
         "actor": format!("{:016x}", version.dot.actor.0),
         "seq": version.dot.seq,
         "written": format::clock(version.clock),
-        "expires": (version.expires != 0 && !version.is_emptied()).then(|| format::clock(version.expires)),
+        "expires": version.has_expiry().then(|| format::clock(version.expires)),
         "kind": kind(version, now),
     });
     insert_clock(&mut object, version.clock);

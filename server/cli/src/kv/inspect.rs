@@ -158,11 +158,7 @@ fn table(layout: &Layout, holdings: &KeyInspection, now: u64) -> Rows {
                 place.clone(),
                 dot(version),
                 output::clock(version.clock),
-                if version.expires == 0 || version.is_emptied() {
-                    "never".to_owned()
-                } else {
-                    output::clock(version.expires)
-                },
+                if !version.has_expiry() { "never".to_owned() } else { output::clock(version.expires) },
                 kind(version, now).to_owned(),
                 output::grouped(version.content.len()),
                 version.content.bytes().filter(|_| !version.is_emptied()).map(value_cell).unwrap_or_default(),

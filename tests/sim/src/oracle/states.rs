@@ -225,6 +225,14 @@ impl States {
         self.entries.iter().any(|it| it.number == number && it.applied == Applied::Yes && it.attempt.effects.clears)
     }
 
+    /// Whether the version with this dot adds content by a first attempt that is not in `seen`.
+    pub(super) fn adds_to(&self, number: usize, seen: &Dots) -> bool {
+        let adds =
+            |it: &Entry| it.attempt.effects.fields.values().any(|effect| effect.value.or(effect.amount).is_some());
+        let is_new = |it: &Entry| it.applied == Applied::Yes && !it.attempt.is_retry && !seen.contains(it.number);
+        self.entries.iter().any(|it| it.number == number && adds(it) && is_new(it))
+    }
+
     /// Whether both include one update.
     pub(super) fn are_related(&self, one: &Dots, other: &Dots) -> bool {
         self.entries.iter().any(|it| it.applied != Applied::No && one.contains(it.number) && other.contains(it.number))
@@ -352,14 +360,8 @@ impl Model<'_> {
 
     /// What a field may hold under these exemptions.
     fn allowed(&self, name: &Bytes, kind: Kind, exemptions: &[Exemption]) -> Allowed {
-        let mut deleted = self.seen_by(|effects| effects.deletes(name));
-        let mut removed =
-            if kind == Kind::Set { deleted.clone() } else { self.seen_by(|effects| effects.removes(name)) };
-        if kind == Kind::Map {
-            let earlier = self.before_fallback_put(name);
-            deleted.possible.unite(&earlier);
-            removed.possible.unite(&earlier);
-        }
+        let deleted = self.seen_by(|effects| effects.deletes(name));
+        let removed = if kind == Kind::Set { deleted.clone() } else { self.seen_by(|effects| effects.removes(name)) };
         let is_lenient = exemptions.contains(&Exemption::UpdateForgotten);
         let doubtful = self.operations(|entry| deleted.possible.contains(entry.number));
         let canceled = self.operations(|entry| deleted.sure.contains(entry.number));
@@ -398,7 +400,8 @@ impl Model<'_> {
                 _ => standing,
             };
             let is_required = attempts.iter().any(|entry| self.is_certain(entry))
-                && !attempts.iter().any(|entry| removed.possible.contains(entry.number));
+                && !attempts.iter().any(|entry| removed.possible.contains(entry.number))
+                && !attempts.iter().any(|entry| self.precedes_fallback_put(entry, name));
             allowed.sum += if is_required { amount } else { 0 };
             allowed.optional.extend((usize::from(is_required)..most).map(|_| amount));
             allowed.is_required |= is_required;
@@ -407,12 +410,10 @@ impl Model<'_> {
         allowed
     }
 
-    /// The attempts that a fallback's put of this field may replace without having seen them: those with earlier clocks.
-    fn before_fallback_put(&self, name: &Bytes) -> Dots {
-        let puts =
-            self.entries.iter().filter(|it| it.attempt.is_by_fallback && it.attempt.effects.value(name).is_some());
-        let is_replaced = |it: &&&Entry| puts.clone().any(|put| it.attempt.clock < put.attempt.clock && !put.knows(it));
-        self.entries.iter().filter(is_replaced).map(|it| it.number).collect()
+    /// Whether a fallback's put of this field may replace an increment without having seen it, by its later clock.
+    fn precedes_fallback_put(&self, increment: &Entry, name: &Bytes) -> bool {
+        let mut puts = self.entries.iter().chain(&self.retries).map(|entry| &entry.attempt);
+        puts.any(|put| put.is_by_fallback && put.effects.value(name).is_some() && increment.attempt.clock < put.clock)
     }
 
     /// Why this attempt of a map's put may stand although a removal has seen another: it is a retry, and the removals

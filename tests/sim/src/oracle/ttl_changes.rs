@@ -97,7 +97,7 @@ impl Oracle {
         minted.iter().any(|it| (set + 1..=clock).contains(&it.clock) && (EXPIRES_EMPTIED..=clock).contains(&it.expires))
     }
 
-    /// A version must not expire if it stands beside an earlier delete that has seen every change of its TTL.
+    /// An addition must not expire if it stands beside an earlier delete that has seen every change of its TTL.
     pub(super) fn check_lifted(&mut self, key: KeyNumber, object: &Object) {
         let (truth, lives) = (&self.keys[key], self.lives(key, object));
         let Some(states) = truth.states.as_ref().filter(|_| truth.expiries.touches.is_empty()) else { return };
@@ -105,6 +105,7 @@ impl Oracle {
             let (seen, history) = (states.history(delete).sure, states.history(number).possible);
             let mut setters = history.iter().filter(|it| self.ops[truth.minted[*it].op].ttl_ms != 0);
             states.is_delete(delete)
+                && states.adds_to(number, &seen)
                 && truth.minted[delete].clock < truth.minted[number].clock
                 && setters.all(|it| seen.contains(it))
         };
