@@ -2,12 +2,12 @@
 
 use std::{
     borrow::Cow,
-    io::{self, Cursor, Read},
+    io::{self, BufReader, Cursor, Read},
 };
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, ISO_8859_4, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1250, WINDOWS_1252, WINDOWS_1257};
-use encoding_rs_io::DecodeReaderBytesBuilder;
+use encoding_rs_rw::{DecodingReader, MalformedError};
 use flate2::read::MultiGzDecoder;
 
 use crate::Refusal;
@@ -23,8 +23,8 @@ const EVIDENCE_BYTES: usize = 16;
 /// Accented letters in the code pages of DOS and the Macintosh, which `chardetng` would take for windows-1252.
 const FOREIGN_LETTERS: &[u8] = b"\x82\x83\x84\x87\x88\x89\x8a\x8b\x8e\x95\x98\x9a\x9b\x9f";
 
-/// In windows-1252 this is a closing quote, which may end a word.
-const DOS_O_UMLAUT: u8 = 0x94;
+/// Those that may end a word in windows-1252: a closing quote, a bullet and "š".
+const FOREIGN_WITHIN_WORDS: &[u8] = b"\x94\x95\x9a";
 
 pub(crate) type Stream = Box<dyn Read + Send>;
 
@@ -43,25 +43,17 @@ pub(crate) fn open(input: Stream, label: Option<&str>) -> Result<(Stream, Vec<St
     refuse_binary(&head)?;
     // A file that was saved as UTF-8 after the command was written stays what it is.
     let is_utf_8 = !head.is_ascii() && str::from_utf8(&head).err().is_none_or(|error| error.error_len().is_none());
-    let encoding = match unicode(&head).or(named.filter(|named| !is_utf_8 || !named.is_ascii_compatible())) {
-        Some(encoding) if encoding != UTF_8 => {
-            undone.push(encoding.name().to_owned());
-            encoding
-        }
-        None if is_western(&head) => {
-            undone.push("windows-1252, guessed from the content; use --encoding NAME to override".to_owned());
-            let problem = "the text starts in windows-1252 and continues in UTF-8; convert one part".to_owned();
-            input = Box::new(Checked { input, is_wrong: has_utf_8, problem });
-            WINDOWS_1252
-        }
+    let (encoding, is_guess) = match unicode(&head).or(named.filter(|named| !is_utf_8 || !named.is_ascii_compatible()))
+    {
+        Some(encoding) if encoding != UTF_8 => (encoding, false),
+        None if is_western(&head) => (WINDOWS_1252, true),
         // Not converted: the record that contains invalid UTF-8 reports it.
         _ => return Ok((input, undone)),
     };
-    let mut decoder = DecodeReaderBytesBuilder::new();
-    let input = decoder.encoding(Some(encoding)).build_with_buffer(input, vec![0; READ_BYTES])?;
-    let problem = format!("the text is not valid {} throughout; specify its encoding with --encoding", encoding.name());
-    let is_wrong = |text: &[u8]| String::from_utf8_lossy(text).contains(char::REPLACEMENT_CHARACTER);
-    Ok((Box::new(Checked { input, is_wrong, problem }), undone))
+    let advice = if is_guess { ", guessed from the content; use --encoding NAME to override" } else { "" };
+    undone.push(format!("{}{advice}", encoding.name()));
+    let input = BufReader::with_capacity(READ_BYTES, Unconverted { input, is_guess });
+    Ok((Box::new(Converted { input: DecodingReader::new(input, encoding.new_decoder()), encoding }), undone))
 }
 
 /// The text of a small file without records, such as a configuration file, decoded by its byte order mark. The error is
@@ -131,8 +123,11 @@ fn unicode(head: &[u8]) -> Option<&'static Encoding> {
 /// encoding. Guesses among the other code pages are not reliable enough to store data by them.
 fn is_western(head: &[u8]) -> bool {
     let is_foreign = |bytes: &[u8]| {
-        let is_in_word = bytes[1] == DOS_O_UMLAUT && bytes[2].is_ascii_alphabetic();
-        bytes[0].is_ascii_alphabetic() && (FOREIGN_LETTERS.contains(&bytes[1]) || is_in_word)
+        let is_letter = match FOREIGN_WITHIN_WORDS.contains(&bytes[1]) {
+            true => bytes[2].is_ascii_alphabetic(),
+            false => FOREIGN_LETTERS.contains(&bytes[1]),
+        };
+        bytes[0].is_ascii_alphabetic() && is_letter
     };
     let lacks_evidence = head.iter().all(|byte| byte.is_ascii() || FOREIGN_LETTERS.contains(byte));
     if lacks_evidence || has_utf_8(head) || is_binary(head) || head.windows(3).any(is_foreign) {
@@ -156,16 +151,36 @@ fn has_utf_8(text: &[u8]) -> bool {
     characters.any(|character| !character.is_ascii() && !is_chance(character))
 }
 
-/// Fails at text that would otherwise be stored with the wrong characters.
-struct Checked<R> {
-    input: R,
-    is_wrong: fn(&[u8]) -> bool,
-    problem: String,
+/// Fails where a guessed encoding turns out to be wrong.
+struct Unconverted {
+    input: Stream,
+    is_guess: bool,
 }
 
-impl<R: Read> Read for Checked<R> {
+impl Read for Unconverted {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
-        if (self.is_wrong)(&buffer[..length]) { Err(io::Error::other(self.problem.clone())) } else { Ok(length) }
+        if self.is_guess && has_utf_8(&buffer[..length]) {
+            return Err(io::Error::other("the text starts in windows-1252 and continues in UTF-8; convert one part"));
+        }
+        Ok(length)
+    }
+}
+
+/// Names the remedy for text that is not in its encoding.
+struct Converted {
+    input: DecodingReader<BufReader<Unconverted>>,
+    encoding: &'static Encoding,
+}
+
+impl Read for Converted {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.input.read(buffer).map_err(|error| match MalformedError::wrapped_in(&error) {
+            Some(_) => io::Error::other(format!(
+                "the text is not valid {} throughout; specify its encoding with --encoding",
+                self.encoding.name()
+            )),
+            None => error,
+        })
     }
 }

@@ -162,7 +162,13 @@ impl<R: BufRead> Table<R> {
             return Ok(Line::Blank);
         }
         // Without quotes, nothing shows whether `\\` and `\n` are escapes.
-        if cells.iter().any(|cell| (cell.contains("\\\\") || cell.contains("\\n")) && !cell.contains('"')) {
+        let is_escape = |pair: &[u8]| matches!(pair, [b'\\', b'\\' | b'n' | b'r' | b't' | b'N']);
+        let may_be_escaped = |cell: &&str| match cell.contains('"') {
+            // JSON has escapes of its own, but a table that escapes them doubles their backslashes.
+            true => cell.contains("\\\\"),
+            false => cell.as_bytes().windows(2).any(is_escape),
+        };
+        if cells.iter().any(may_be_escaped) {
             self.origin.note = Some(BACKSLASH_NOTE.into());
         }
         Ok(self.header.columns.record(&cells).map_or_else(Line::Bad, Line::Record))

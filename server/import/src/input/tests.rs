@@ -99,6 +99,13 @@ fn marks_encodings_and_compression_make_no_difference() {
 }
 
 #[test]
+fn utf_16_may_contain_a_replacement_character_but_no_damage() {
+    let file = utf_16("\u{feff}key\tvalue\r\n1\ta\u{fffd}b\r\n", u16::to_le_bytes);
+    assert_eq!(read_as(&file, &Options::default())[0].1, "a\u{fffd}b");
+    assert!(matches!(read_with(&file[..file.len() - 1], &Options::default()), Err(Refusal::Io(_))));
+}
+
+#[test]
 fn a_code_page_is_named_unless_its_letters_tell_it() {
     let expected = read_as(LINES.as_bytes(), &Options::default());
     let (bytes, _, _) = WINDOWS_1252.encode(LINES);
@@ -485,6 +492,7 @@ fn only_western_text_is_guessed() {
         "Loïc",
         "Anaïs, Hélène",
         "Tromsø",
+        "Müller, Miloš",
         "20 °C",
         "it’s",
     ] {
