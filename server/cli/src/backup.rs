@@ -148,7 +148,12 @@ impl Backup {
 impl Create {
     fn run(self) -> Result<Exit, CommandError> {
         let Online { storage, wait_timeout, cluster } = &self.online;
-        self.keep.confirm()?;
+        // A scheduled run with a doubtful retention still makes its backup, and then fails.
+        let confirmed = self.keep.confirm();
+        let may_prune = confirmed.is_ok();
+        if self.every.is_some() && !may_prune {
+            return confirmed.map(|()| Exit::Done);
+        }
         let options = CreateOptions {
             every: self.every,
             is_repeated: false,
@@ -162,13 +167,22 @@ impl Create {
                     Some(every) => Err(self.repeat(every, connection, to, options, terminal).await),
                     None => {
                         let created = self.back_up(connection, to, &options, terminal).await?;
-                        self.prune(to, terminal).await.map(|()| created)
+                        if may_prune {
+                            self.prune(to, terminal).await?;
+                        }
+                        Ok(created)
                     }
                 })
                 .await
         });
         match created {
-            Ok(created) => cluster.output.print(&created, &describe(&created)),
+            Ok(created) => {
+                let exit = cluster.output.print(&created, &describe(&created))?;
+                confirmed.map(|()| exit).map_err(|error| CommandError {
+                    message: "the backup was made, but none was pruned, because --keep-within is not confirmed".into(),
+                    ..error
+                })
+            }
             Err(CommandError { exit: Exit::Interrupted, .. }) if self.every.is_some() => Ok(Exit::Done),
             Err(error) => Err(error),
         }

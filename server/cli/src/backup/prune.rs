@@ -51,7 +51,7 @@ pub(super) struct Keep {
     #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
     keep_daily: Option<u32>,
 
-    /// Confirm a --keep-within under an hour, as a script must. Also apply it even if all backups are far older.
+    /// Confirm a --keep-within under an hour, as a script must. Apply a longer one even if all backups are far older.
     #[arg(long, short)]
     yes: bool,
 }
@@ -64,7 +64,8 @@ impl Prune {
         }
         let rules = Retention {
             is_dry_run: self.dry_run,
-            trusts_clock: self.keep.yes,
+            // A script that must pass --yes for a short retention keeps the protection against a wrong clock.
+            trusts_clock: self.keep.yes && self.keep.keep_within >= Some(WITHIN_PLAUSIBLE),
             ..self.keep.retention().unwrap_or_default()
         };
         let pruned =
