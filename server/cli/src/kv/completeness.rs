@@ -38,7 +38,10 @@ impl DumpTally {
             return Some("a dump lacks its last record: it is unfinished, or was cut off or filtered".into());
         }
         let (found, expected) = (grouped(self.found), grouped(self.expected));
-        (self.found < self.expected).then(|| format!("the input has only {found} of the {expected} dumped records"))
+        if self.found < self.expected {
+            return Some(format!("the input has only {found} of the {expected} dumped records"));
+        }
+        (self.begun < self.ended).then(|| "a dump lacks its first record: it was cut off or filtered".into())
     }
 }
 
@@ -70,7 +73,7 @@ mod tests {
         for whole in [&[][..], &[None], &[first, None, last], &[last, first, None], &[first, None, last, None]] {
             assert!(is_complete(whole), "{whole:?}");
         }
-        for part in [&[first][..], &[first, None], &[first, last], &[None, last], &[first, first, None, last]] {
+        for part in [&[first][..], &[first, None], &[first, last], &[None, None, last], &[first, first, None, last]] {
             assert!(!is_complete(part), "{part:?}");
         }
     }

@@ -96,6 +96,9 @@ pub(super) struct Checkpoint {
     cursor: u64,
     keys: u64,
     pub(super) refused: u64,
+    /// The gaps of the source when the earlier keys were read.
+    #[serde(default)]
+    gaps: Vec<String>,
 }
 
 impl RedisOptions {
@@ -204,6 +207,8 @@ impl Live {
         endings: &mut TerminationSignals,
     ) -> (Result<(), CommandError>, Counts) {
         let mut counts = Counts::default();
+        self.add_gaps(at.gaps);
+        at.gaps = self.gaps.clone();
         while at.primary < self.database.primaries.len() {
             let (start, refused_before) = (Position { line: at.keys, end_offset: at.cursor }, at.refused);
             let source = match self.source(at.primary, start) {
@@ -234,9 +239,13 @@ impl Live {
             warnings
                 .push("Redis may have restarted, so it was read again; keys that it had not saved are missing".into());
         }
-        warnings.retain(|warning| !self.gaps.contains(warning));
-        self.gaps.extend(warnings);
+        self.add_gaps(warnings);
         Ok(())
+    }
+
+    fn add_gaps(&mut self, mut gaps: Vec<String>) {
+        gaps.retain(|gap| !self.gaps.contains(gap));
+        self.gaps.extend(gaps);
     }
 
     /// Adds the counts of this input to a command's summary.
