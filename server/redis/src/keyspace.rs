@@ -1,6 +1,6 @@
 //! The commands that scan a database: `SCAN`, `KEYS` and `DBSIZE`. None of them sees a snapshot.
 
-use std::future::ready;
+use std::{cell::Cell, future::ready, pin::pin};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -9,7 +9,7 @@ use quorate::{Scan, Scanned, Segment};
 use crate::{
     BUFFER_BYTES_MAX, KEY_BYTES_MAX,
     commands::{integer, is},
-    deadline::Deadline,
+    deadline::{Deadline, LATE},
     glob,
     memory::Share,
     queue::Queues,
@@ -17,9 +17,10 @@ use crate::{
     state::Value,
 };
 
-/// `SCAN` reads the segments with this many leading bits in turn, so that its cursor advances even if it finds no key
-/// before its deadline.
-const SEGMENT_BITS: u32 = 4;
+/// `SCAN` reads one segment after another, so that its cursor advances even if it finds no key. The first of a page is
+/// small enough to end soon in any store, and the later ones grow. These are their numbers of leading bits.
+const FIRST_SEGMENT_BITS: u32 = 12;
+const LAST_SEGMENT_BITS: u32 = 4;
 
 /// The width of a `SCAN` cursor, which is the leading bits of the next key's hash. Such a cursor needs no state, works
 /// at any proxy, and fits a JavaScript number.
@@ -46,27 +47,25 @@ pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes], deadline: Deadlin
         }
     }
     deadline.check()?;
-    let (mut keys, mut left, mut reached) = (Keys::new(queues), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX), cursor);
+    let _permit = deadline.limit(queues.scans.acquire()).await.ok_or(LATE)?;
+    let (mut keys, mut left) = (Keys::new(queues), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX));
+    let reached = Cell::new(cursor);
     let page = async {
-        let (_permit, shift) = (queues.scans.acquire().await, CURSOR_BITS - SEGMENT_BITS);
-        for index in cursor >> shift..1 << SEGMENT_BITS {
-            let segment = Segment::new(index as u32, 1 << SEGMENT_BITS).expect("the index is in range");
-            let mut scan = begin(queues, pattern)?.segment(segment);
-            if cursor > index << shift {
-                let before = (cursor << (u64::BITS - CURSOR_BITS)) - 1;
-                scan = scan.after(&format!("{:f<64}", format!("{before:016x}")));
-            }
+        let mut bits = FIRST_SEGMENT_BITS;
+        loop {
+            let mut scan = begin(queues, pattern)?;
             if kind.is_some() {
                 scan = scan.values();
             }
-            reached = reached.max(index << shift);
+            let (mut scan, end) = rest_of_segment(scan, reached.get(), bits);
             while let Some(scanned) = scan.try_next().await? {
                 let position = position_of(&scanned);
                 // A page can't end between keys that have the same cursor value.
-                if left <= 0 && position != reached {
+                if (left <= 0 || deadline.left().is_zero()) && position != reached.get() {
                     return Ok(position);
                 }
-                (left, reached) = (left - 1, position);
+                left -= 1;
+                reached.set(position);
                 let value = || scanned.found.as_ref()?.value().ok().map(|value| Value::decode(value.clone()));
                 if glob::matches(pattern, &scanned.key)
                     && kind.is_none_or(|kind| value().is_some_and(|it| is(kind, it.kind())))
@@ -74,14 +73,22 @@ pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes], deadline: Deadlin
                     keys.push(&scanned.key)?;
                 }
             }
+            if end == 0 || deadline.left().is_zero() {
+                return Ok::<_, Reply>(end);
+            }
+            reached.set(end);
+            bits = LAST_SEGMENT_BITS.max(bits - 2);
         }
-        Ok::<_, Reply>(0)
     };
-    let next = match deadline.limit(page).await {
-        Some(next) => next?,
-        // The next page may repeat the last key, as in Redis.
-        None if reached > cursor => reached,
-        None => return Err(unfinished()),
+    let next = {
+        let mut page = pin!(page);
+        match deadline.limit(&mut page).await {
+            Some(next) => next?,
+            // The next page may repeat the last key, as in Redis.
+            None if reached.get() > cursor => reached.get(),
+            // Another attempt would get no further, and a late read does no harm. It fails if the nodes do not respond.
+            None => page.await?,
+        }
     };
     Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys.replies)]))
 }
@@ -145,6 +152,18 @@ fn begin(queues: &Queues, pattern: &[u8]) -> Result<Scan, Reply> {
     }
     let prefix = glob::prefix(&pattern[..pattern.len().min(KEY_BYTES_MAX)]);
     Ok(queues.bucket.scan().prefix(prefix.to_vec()))
+}
+
+/// Limits a scan to the keys from a cursor to the end of its segment. Also returns the cursor that follows them.
+fn rest_of_segment(scan: Scan, cursor: u64, bits: u32) -> (Scan, u64) {
+    let shift = CURSOR_BITS - bits;
+    let index = cursor >> shift;
+    let mut scan = scan.segment(Segment::new(index as u32, 1 << bits).expect("the index is in range"));
+    if cursor > index << shift {
+        let before = (cursor << (u64::BITS - CURSOR_BITS)) - 1;
+        scan = scan.after(&format!("{:f<64}", format!("{before:016x}")));
+    }
+    (scan, ((index + 1) << shift) % (1 << CURSOR_BITS))
 }
 
 fn position_of(scanned: &Scanned) -> u64 {
