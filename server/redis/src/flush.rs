@@ -9,7 +9,11 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream::FuturesUnordered};
 use quorate::{buckets::list_options, hlc};
-use tokio::{sync::oneshot, task::spawn_local, time::sleep};
+use tokio::{
+    sync::{oneshot, watch},
+    task::spawn_local,
+    time::sleep,
+};
 
 use crate::{
     commands::is,
@@ -23,9 +27,53 @@ use crate::{
 /// The allowance for the difference between the clocks of synchronized nodes.
 const SKEW_MS: u64 = 10;
 
+/// The flushes of all users that have begun and not ended, each with its bucket.
+#[derive(Clone, Default)]
+pub(crate) struct Flushes(watch::Sender<Vec<(String, Deadline)>>);
+
+impl Flushes {
+    pub(crate) async fn finished(&self) {
+        drop(self.0.subscribe().wait_for(Vec::is_empty).await);
+    }
+
+    pub(crate) fn warn_of_unfinished(&self) {
+        for (bucket, _) in self.0.borrow().iter() {
+            tracing::warn!(bucket, "the proxy stops before FLUSHDB has finished; repeat it");
+        }
+    }
+
+    /// A client that has given up resends its `FLUSHDB`, which would delete the keys written since the first.
+    fn check_none_overdue(&self, name: &str) -> Result<(), Reply> {
+        match self.0.borrow().iter().any(|(bucket, deadline)| bucket == name && deadline.left().is_zero()) {
+            true => Err(refusal(format!(
+                "an earlier FLUSHDB is still deleting the keys of bucket {name}; nothing was changed by this one. The \
+                 proxy logs when it has finished"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    fn begin(&self, name: &str, deadline: Deadline) {
+        self.0.send_modify(|flushes| flushes.push((name.to_owned(), deadline)));
+    }
+
+    fn end(&self, name: &str, deadline: Deadline) {
+        self.0.send_modify(|flushes| {
+            if let Some(at) = flushes.iter().position(|flush| flush.0 == name && flush.1 == deadline) {
+                flushes.swap_remove(at);
+            }
+        });
+    }
+}
+
 /// `OK` always means that the keys are gone. At its deadline, a plain `FLUSHDB` replies that it is still at work, but
 /// `FLUSHDB ASYNC` has no time limit once it has begun.
-pub(crate) async fn flush(queues: &Rc<Queues>, options: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
+pub(crate) async fn flush(
+    queues: &Rc<Queues>,
+    flushes: &Flushes,
+    options: &[Bytes],
+    deadline: Deadline,
+) -> Result<Reply, Reply> {
     let is_async = match options {
         [] => false,
         [option] if is(option, "SYNC") || is(option, "ASYNC") => is(option, "ASYNC"),
@@ -36,28 +84,30 @@ pub(crate) async fn flush(queues: &Rc<Queues>, options: &[Bytes], deadline: Dead
     let began_ms = queues.written_ms.get().clamp(now_ms + SKEW_MS, now_ms + hlc::AHEAD_MS_MAX);
     deadline.check()?;
     queues.check_bucket()?;
+    flushes.check_none_overdue(queues.bucket.name())?;
     let (name, buckets) =
         (queues.bucket.name(), deadline.limit(list_options(&queues.client, false)).await.ok_or(LATE)??);
     if buckets.get(name).is_some_and(|options| options.deletion_protection) {
         return Err(refusal(format!("bucket {name} has deletion protection; nothing was changed")));
     }
-    let ((sender, receiver), queues) = (oneshot::channel(), Rc::clone(queues));
+    flushes.begin(name, deadline);
+    let ((sender, receiver), queues, flushes) = (oneshot::channel(), Rc::clone(queues), flushes.clone());
     spawn_local(async move {
         // Whoever sees a key vanish and then writes must get a later clock.
         sleep(Duration::from_millis((began_ms + SKEW_MS).saturating_sub(queues.now_ms() as u64))).await;
-        match sender.send(delete_all(&queues, began_ms).await) {
-            Ok(()) => {}
-            Err(Ok(())) => tracing::info!(bucket = queues.bucket.name(), "FLUSHDB has finished"),
-            Err(Err(reply)) => {
-                tracing::warn!(bucket = queues.bucket.name(), error = %reply.message(), "FLUSHDB has failed; repeat it");
-            }
+        let (result, bucket) = (delete_all(&queues, began_ms).await, queues.bucket.name());
+        flushes.end(bucket, deadline);
+        // After the deadline, even the caller of `FLUSHDB ASYNC` may be gone.
+        match &result {
+            _ if !deadline.left().is_zero() => {}
+            Ok(()) => tracing::info!(bucket, "FLUSHDB has finished"),
+            Err(reply) => tracing::warn!(bucket, error = %reply.message(), "FLUSHDB has failed; repeat it"),
         }
+        drop(sender.send(result));
     });
     let result = if is_async { Some(receiver.await) } else { deadline.limit(receiver).await };
     let unfinished = || {
-        in_doubt(
-            "FLUSHDB is still deleting the keys that were written before it; FLUSHDB ASYNC waits until all are gone",
-        )
+        in_doubt("FLUSHDB is still deleting the keys that were written before it; the proxy logs when it has finished")
     };
     result.and_then(Result::ok).ok_or_else(unfinished)?.map(|()| OK)
 }

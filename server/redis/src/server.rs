@@ -22,13 +22,14 @@ use wire::{StallLog, Tls};
 
 use crate::{
     Config, connection,
+    flush::Flushes,
     metrics::Metrics,
     script::Scripts,
     users::{CLIENT_NAME, Users},
 };
 
-/// The timeout for callers to read their last replies at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout at shutdown, for callers to read their last replies and for flushes to finish.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause after a failure to accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -56,6 +57,7 @@ pub(crate) struct Shared {
     pub(crate) users: Users,
     pub(crate) scripts: Option<Rc<Scripts>>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) flushes: Flushes,
     pub(crate) stalls: StallLog,
     pub(crate) last_id: Cell<u64>,
     pub(crate) tls: Option<Arc<Tls>>,
@@ -80,8 +82,16 @@ impl Proxy {
         let (listener, http_listener) = (listen(config.listen)?, config.http_listen.map(listen).transpose()?);
         let metrics = Arc::new(Metrics::new());
         let users = Users::new(Arc::clone(&metrics));
-        let shared =
-            Shared { config, users, scripts, metrics, stalls: StallLog::default(), last_id: Cell::new(0), tls };
+        let shared = Shared {
+            config,
+            users,
+            scripts,
+            metrics,
+            flushes: Flushes::default(),
+            stalls: StallLog::default(),
+            last_id: Cell::new(0),
+            tls,
+        };
         // If that is refused, each caller needs a token.
         drop(shared.users.log_in(&shared.config, "").await);
         Ok(Self { listener, http_listener, client, shared: Rc::new(shared) })
@@ -112,7 +122,12 @@ impl Proxy {
             }
             shared.metrics.is_draining.set(1);
             draining.send_replace(true);
-            drop(timeout(DRAIN_TIMEOUT, draining.closed()).await);
+            let drained = async {
+                draining.closed().await;
+                shared.flushes.finished().await;
+            };
+            drop(timeout(DRAIN_TIMEOUT, drained).await);
+            shared.flushes.warn_of_unfinished();
         };
         tasks.run_until(serve).await;
     }

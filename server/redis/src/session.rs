@@ -61,7 +61,7 @@ const OWN_COMMANDS: [(&str, i8); 19] = [
 
 pub(crate) struct Session {
     shared: Rc<Shared>,
-    id: u64,
+    pub(crate) id: u64,
     name: Option<Bytes>,
     pub(crate) protocol: Protocol,
     pub(crate) has_quit: bool,
@@ -230,7 +230,7 @@ impl Session {
             ("SCAN", false) => keyspace::scan(&*self.queues()?, arguments, deadline).await,
             ("KEYS", false) => keyspace::keys(&*self.queues()?, &arguments[0], deadline).await,
             ("DBSIZE", false) => keyspace::size(&*self.queues()?, deadline).await,
-            ("FLUSHDB", false) => flush(&self.queues()?, arguments, deadline).await,
+            ("FLUSHDB", false) => flush(&self.queues()?, &self.shared.flushes, arguments, deadline).await,
             ("RENAME", false) if !self.has_independent_keys() => Err(not_atomic("RENAME")),
             ("RENAME", false) => transaction::rename(&self.queues()?, &arguments[0], &arguments[1], deadline).await,
             (_, false) => self.run(request, deadline).await,

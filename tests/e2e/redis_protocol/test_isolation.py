@@ -5,11 +5,12 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from cluster import Cluster, FakeClock
+from cluster import Cluster, FakeClock, slow_disk
 from redis_proxy import Connection, Error, Proxy, create_buckets, encode
 from redis_server import wait_until
 
 DATABASE = "--database=0=data,independent-keys"
+OLD = [f"old:{number}" for number in range(4_000)]
 
 
 @pytest.fixture(scope="module")
@@ -43,22 +44,60 @@ def test_after_a_failed_select_no_command_reaches_a_database(call: Connection, f
     assert call.pipeline([["PING"], ["SELECT", 0], ["GET", "k"]]) == ["PONG", "OK", b"1"]
 
 
+@pytest.fixture
+def slow_cluster() -> Iterator[Cluster]:
+    """It has the keys `OLD`, and needs seconds to delete them."""
+    if sys.platform != "linux":
+        pytest.skip("preloads a library")
+    with Cluster(1) as cluster:
+        create_buckets(cluster, "data", "other")
+        with Proxy(cluster.endpoints, DATABASE) as proxy, proxy.connect() as call:
+            fill(call, OLD)
+        cluster.nodes[0].stop()
+        cluster.nodes[0].start(LD_PRELOAD=slow_disk(cluster.folder, 30))
+        cluster.nodes[0].wait()
+        yield cluster
+
+
 @pytest.mark.parametrize("options", [[], ["ASYNC"]])
-def test_flushdb_spares_later_writes_even_after_its_deadline(
-    cluster: Cluster, call: Connection, options: list[str]
+def test_flushdb_spares_later_writes_even_after_its_deadline_and_if_it_is_resent(
+    slow_cluster: Cluster, options: list[str]
 ) -> None:
-    old = [f"old:{number}" for number in range(3_000)]
-    later = [*old[:50], *(f"new:{number}" for number in range(50))]
-    fill(call, old)
-    with Proxy(cluster.endpoints, DATABASE, timeout="2s") as proxy, proxy.connect() as flusher:
+    later = [*OLD[:50], *(f"new:{number}" for number in range(50))]
+    with (
+        Proxy(slow_cluster.endpoints, DATABASE, "--database=1=data", "--database=2=other", timeout="2s") as proxy,
+        Proxy(slow_cluster.endpoints, DATABASE) as witness,
+        proxy.connect() as flusher,
+        proxy.connect() as resender,
+        witness.connect() as call,
+    ):
         flusher.socket.sendall(encode(["FLUSHDB", *options]))
-        wait_until(lambda: call("EXISTS", *old[::30]) < 100)
+        wait_until(lambda: call("EXISTS", *OLD[::30]) < len(OLD[::30]))
         assert call("MSET", *(part for key in later for part in (key, "new"))) == "OK"
+        time.sleep(2)
+        for database in (0, 1):
+            error = resender.pipeline([["SELECT", database], ["FLUSHDB", *options]])[1]
+            assert error.text.startswith("ERR an earlier FLUSHDB is still deleting")
+        assert resender.pipeline([["SELECT", 2], ["FLUSHDB", "ASYNC"]]) == ["OK", "OK"]
         reply = flusher.reply()
-        if reply != "OK":
-            assert (options, reply.code) == ([], "INDOUBT")
-            wait_until(lambda: "FLUSHDB has finished" in proxy.log())
-    assert (call("MGET", *later), call("DBSIZE")) == ([b"new"] * len(later), len(later))
+        assert reply == "OK" if options else reply.code == "INDOUBT"
+        wait_until(lambda: any("has finished" in line and "INFO" in line for line in proxy.log().splitlines()))
+        assert (call("MGET", *later), call("DBSIZE")) == ([b"new"] * len(later), len(later))
+        assert (flusher("FLUSHDB", "ASYNC"), call("DBSIZE")) == ("OK", 0)
+
+
+def test_sigterm_waits_for_a_flush_or_reports_it(slow_cluster: Cluster) -> None:
+    with Proxy(slow_cluster.endpoints, DATABASE, "--shutdown-delay=0s", timeout="2s") as proxy:
+        with proxy.connect() as call:
+            assert call("FLUSHDB").code == "INDOUBT"
+        proxy.process.terminate()
+        began = time.monotonic()
+        assert proxy.process.wait(60) == 0
+        if "stops before FLUSHDB has finished" in proxy.log():
+            assert time.monotonic() - began > 19
+            return
+    with Proxy(slow_cluster.endpoints, DATABASE) as proxy, proxy.connect() as call:
+        assert call("DBSIZE") == 0
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="preloads a library")
