@@ -28,8 +28,8 @@ use crate::{
     link::Link,
     memory::{FULL, OUT_OF_MEMORY, Share, work_bytes},
     reply::{Reply, TOO_LARGE, error},
-    request::Malformed,
-    server::Shared,
+    request::{Malformed, Request},
+    server::{DRAIN_TIMEOUT, Shared},
     session::{Action, Session},
 };
 
@@ -45,9 +45,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client repeats a pipeline that is cut in two. So a draining connection reads on until it is silent for this long
-/// between requests, but at most for [`DRAIN_READING`].
+/// between requests, with nothing pending. After [`DRAIN_READING`], only the time for the last replies is left.
 const DRAIN_SILENCE: Duration = Duration::from_millis(50);
-const DRAIN_READING: Duration = Duration::from_secs(2);
+const DRAIN_READING: Duration = DRAIN_TIMEOUT.saturating_sub(Duration::from_secs(3));
 
 /// How often the proxy records that it runs. Input that waited in a stall can seem older by this much.
 const TICK: Duration = Duration::from_millis(100);
@@ -118,6 +118,8 @@ impl Connection {
             if *self.draining.borrow() {
                 let now = Instant::now();
                 self.link.input.has_ended |= now >= *self.reads_until.get_or_insert(now + DRAIN_READING);
+                // A caller that waits for its replies then falls silent, but only at the end of a pipeline.
+                self.link.keeps_last_byte = !self.session.is_in_transaction();
             }
             if self.turn_began.elapsed() > TURN {
                 self.link.during(yield_now()).await;
@@ -129,7 +131,7 @@ impl Connection {
                     self.batch_requests += 1;
                     self.answer(request, Deadline::after(arrived, self.shared.config.timeout)).await;
                 }
-                Ok(None) if self.link.input.has_ended => return self.link.is_out_of_memory.then_some(OUT_OF_MEMORY),
+                Ok(None) if self.link.input.has_ended => return None,
                 Ok(None) => self.receive().await,
                 Err(Malformed(reason)) => {
                     self.shared.metrics.refuse(b"protocol", reason);
@@ -150,7 +152,7 @@ impl Connection {
             }
             return;
         }
-        let is_between_requests = self.link.input.bytes() == 0 && !self.session.is_in_transaction();
+        let is_between_requests = !self.link.input.is_within_request() && !self.session.is_in_transaction();
         if is_between_requests {
             self.batch_requests = 0;
         }
@@ -168,9 +170,10 @@ impl Connection {
         self.turn_began = Instant::now();
     }
 
-    async fn answer(&mut self, request: Vec<Bytes>, deadline: Deadline) {
+    async fn answer(&mut self, Request { arguments: request, is_skipped }: Request, deadline: Deadline) {
         let name = request[0].clone();
-        let memory = match self.admit(&request, deadline).await {
+        let admitted = if is_skipped { Err(OUT_OF_MEMORY) } else { self.admit(&request, deadline).await };
+        let memory = match admitted {
             Ok(memory) => memory,
             Err(reply) => {
                 self.finish_pending(0).await;

@@ -22,6 +22,7 @@ use wire::{Arrivals, Socket};
 
 use crate::{
     BUFFER_BYTES_MAX,
+    deadline::Deadline,
     input::Input,
     memory::{FULL, Share},
     output::Output,
@@ -47,10 +48,8 @@ pub(crate) struct Link {
     pub(crate) memory: Share,
     /// How much input may wait for its turn.
     pub(crate) ahead_bytes_max: usize,
-    /// Whether the input was cut off, because there was no memory to complete a request.
-    pub(crate) is_out_of_memory: bool,
-    /// Since when an incomplete request has waited for memory.
-    blocked_since: Option<Instant>,
+    /// Whether the last byte of the replies waits until the input has ended.
+    pub(crate) keeps_last_byte: bool,
     read_at: Instant,
     is_closing: bool,
     check: Option<Pin<Box<Sleep>>>,
@@ -65,8 +64,7 @@ impl Link {
             input: Input::new(arrivals),
             output: Output::new(),
             ahead_bytes_max: 0,
-            is_out_of_memory: false,
-            blocked_since: None,
+            keeps_last_byte: false,
             read_at: Instant::now(),
             is_closing: false,
             check: None,
@@ -85,7 +83,7 @@ impl Link {
 
     /// Whether the caller has sent more than the requests that were taken.
     pub(crate) fn has_input(&self) -> bool {
-        self.input.bytes() > 0 || self.socket.has_unread()
+        self.input.has_new() || self.input.is_within_request() || self.socket.has_unread()
     }
 
     /// Sends and reads until `work` completes.
@@ -134,7 +132,8 @@ impl Link {
         // A caller that waits for its replies must not get the last of them yet, or its next command would pass for part
         // of the tail. The others are sent, because the reset from a closed socket discards its tail.
         let expects_tail = self.input.expects_tail();
-        if let Poll::Ready(Err(_)) = self.output.poll_send(&mut self.socket, context, expects_tail) {
+        let keeps_last_byte = expects_tail || self.keeps_last_byte && !self.input.has_ended;
+        if let Poll::Ready(Err(_)) = self.output.poll_send(&mut self.socket, context, keeps_last_byte) {
             self.output.discard();
         }
         let is_paused = self.read(context, needs_input);
@@ -161,28 +160,20 @@ impl Link {
                 false => bytes < self.ahead_bytes_max && self.memory.allows_ahead(bytes),
             };
             if !may_read {
-                self.input.arrivals.note_pause();
-                if is_needed {
-                    self.note_blocked();
+                // Incomplete requests that fill the memory would wait for each other forever.
+                if !is_needed || !Deadline::after(self.input.arrived(), self.shared.config.timeout).is_late() {
+                    self.input.arrivals.note_pause();
+                    return true;
                 }
-                return true;
+                self.shared.metrics.refuse(b"buffers", FULL);
+                self.input.skip();
             }
-            self.blocked_since = None;
             if self.input.poll_read(&mut self.socket, context).is_pending() {
                 break;
             }
             self.read_at = Instant::now();
         }
         false
-    }
-
-    /// Incomplete requests that fill the memory would wait for each other forever.
-    fn note_blocked(&mut self) {
-        if self.blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.shared.config.timeout {
-            self.shared.metrics.refuse(b"buffers", &format!("{FULL}; a connection was closed"));
-            self.input.discard();
-            self.is_out_of_memory = true;
-        }
     }
 
     fn count_memory(&mut self) {

@@ -9,6 +9,9 @@ use bytes::{Buf, Bytes, BytesMut};
 const INLINE_BYTES_MAX: usize = 64 << 10;
 const HEAD_BYTES_MAX: usize = 24;
 
+/// No command has a longer name.
+const NAME_BYTES_MAX: usize = 32;
+
 /// The memory overhead per argument.
 pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>();
 
@@ -18,6 +21,24 @@ pub(crate) struct Parser {
     arguments: Vec<Bytes>,
     missing: usize,
     bytes: usize,
+    skip: Option<Skip>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Request {
+    /// There is at least one.
+    pub(crate) arguments: Vec<Bytes>,
+    /// Whether it was [skipped](Parser::skip). It then has its name, and an empty argument in place of the others.
+    pub(crate) is_skipped: bool,
+}
+
+/// What must be dropped next of a request that is skipped.
+#[derive(Clone, Copy, Debug)]
+enum Skip {
+    /// The rest of an inline command.
+    Line,
+    /// The rest of an argument, after which the missing ones follow.
+    Bytes(usize),
 }
 
 /// A protocol error. The start of the next request is then unknown, so the connection must be closed.
@@ -30,8 +51,53 @@ impl Parser {
         self.bytes
     }
 
-    /// Takes the next request, which has at least one argument, from the front of `input`.
-    pub(crate) fn next(&mut self, input: &mut BytesMut, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Malformed> {
+    /// Whether it has taken a part of a request.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.missing > 0 || self.skip.is_some()
+    }
+
+    /// Drops the incomplete request that [`Self::next`] has just left in `input`, and later the rest of it.
+    pub(crate) fn skip(&mut self, input: &mut BytesMut) {
+        let is_inline = !self.has_begun();
+        let name = match is_inline {
+            true => input[..].split(|byte| is_space(*byte)).find(|word| !word.is_empty()),
+            false => self.arguments.first().map(|name| &name[..]),
+        };
+        let name = Bytes::copy_from_slice(name.filter(|name| name.len() <= NAME_BYTES_MAX).unwrap_or_default());
+        (self.arguments, self.bytes) = (vec![name, Bytes::new()], 0);
+        self.skip.get_or_insert(if is_inline { Skip::Line } else { Skip::Bytes(0) });
+        // This can neither fail nor finish, because all of the input has been checked.
+        drop(self.skip_on(input));
+    }
+
+    /// Takes the next request from the front of `input`.
+    pub(crate) fn next(&mut self, input: &mut BytesMut, bytes_max: usize) -> Result<Option<Request>, Malformed> {
+        let is_skipped = self.skip.is_some();
+        let arguments = match is_skipped {
+            true => self.skip_on(input)?.then(|| mem::take(self).arguments),
+            false => self.parse(input, bytes_max)?,
+        };
+        Ok(arguments.map(|arguments| Request { arguments, is_skipped }))
+    }
+
+    /// Returns whether the request has ended.
+    fn skip_on(&mut self, input: &mut BytesMut) -> Result<bool, Malformed> {
+        while let Some(Skip::Bytes(left)) = &mut self.skip {
+            let dropped = input.len().min(*left);
+            input.advance(dropped);
+            *left -= dropped;
+            if *left > 0 || self.missing == 0 {
+                return Ok(*left == 0);
+            }
+            let Some((start, length)) = argument_head(input)? else { return Ok(false) };
+            (*left, self.missing) = (length.saturating_add(start + 2), self.missing - 1);
+        }
+        let end = input.iter().position(|byte| *byte == b'\n');
+        input.advance(end.map_or(input.len(), |end| end + 1));
+        Ok(end.is_some())
+    }
+
+    fn parse(&mut self, input: &mut BytesMut, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Malformed> {
         let too_large = Err(Malformed("the request is too large"));
         while self.missing == 0 {
             let is_array = input.first() == Some(&b'*');
@@ -52,11 +118,7 @@ impl Parser {
             return too_large;
         }
         while self.missing > 0 {
-            let Some(head) = line(input, HEAD_BYTES_MAX)? else { return Ok(None) };
-            if head[0] != b'$' {
-                return Err(Malformed("expected '$'"));
-            }
-            let (start, length) = (head.len(), length(head)?);
+            let Some((start, length)) = argument_head(input)? else { return Ok(None) };
             if length.saturating_add(self.bytes + ARGUMENT_BYTES) > bytes_max {
                 return too_large;
             }
@@ -68,6 +130,15 @@ impl Parser {
             input.advance(start + length + 2);
         }
         Ok(Some(mem::take(self).arguments))
+    }
+}
+
+/// The start and the length of the next argument, if its first line is complete.
+fn argument_head(input: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
+    match line(input, HEAD_BYTES_MAX)? {
+        None => Ok(None),
+        Some(head @ [b'$', ..]) => Ok(Some((head.len(), length(head)?))),
+        Some(_) => Err(Malformed("expected '$'")),
     }
 }
 
@@ -160,8 +231,8 @@ mod tests {
         for chunk in bytes.chunks(chunk_bytes) {
             input.extend_from_slice(chunk);
             while let Some(request) = parser.next(&mut input, BYTES_MAX)? {
-                assert!(!request.is_empty());
-                requests.push(request);
+                assert!(!request.arguments.is_empty());
+                requests.push(request.arguments);
             }
             assert!(parser.bytes() + input.len() <= BYTES_MAX);
         }
@@ -177,6 +248,26 @@ mod tests {
             [&head(BYTES_MAX - ARGUMENT_BYTES + 1), &head(usize::MAX), "*32\r\n", &too_long, "POST / HTTP/1.1\r\n"]
         {
             assert!(parse(text.as_bytes(), 99).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_request_can_be_skipped_from_any_byte_after_its_name() {
+        for (start, rest) in [("*3\r\n$3\r\nSET\r\n", "$1\r\nk\r\n$7\r\nDEL k\r\n\r\n"), (" SET ", "k v\r\n")] {
+            for (cut, chunk_bytes) in (0..rest.len()).flat_map(|cut| [(cut, 1), (cut, 99)]) {
+                let (mut parser, mut input) = (Parser::default(), BytesMut::from(&*[start, &rest[..cut]].concat()));
+                assert_eq!(parser.next(&mut input, BYTES_MAX), Ok(None));
+                parser.skip(&mut input);
+                assert!(parser.bytes() + input.len() < 4);
+                let mut requests = Vec::new();
+                for chunk in [&rest[cut..], "PING\r\n"].concat().as_bytes().chunks(chunk_bytes) {
+                    input.extend_from_slice(chunk);
+                    while let Some(request) = parser.next(&mut input, BYTES_MAX).unwrap() {
+                        requests.push((request.arguments[0].clone(), request.is_skipped));
+                    }
+                }
+                assert_eq!(requests, [("SET".into(), true), ("PING".into(), false)]);
+            }
         }
     }
 

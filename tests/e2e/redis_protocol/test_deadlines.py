@@ -127,6 +127,36 @@ def test_a_pipeline_that_overflows_the_socket_of_a_frozen_proxy_is_late_to_its_e
     assert witness("KEYS", "*") == [b"next"]
 
 
+def test_a_request_that_began_in_a_stall_is_late_however_slowly_it_ends(proxy: Proxy, witness: Connection) -> None:
+    request = encode(["SET", "k", "x" * 500_000])
+    with proxy.connect() as call:
+        assert call("PING") == "PONG"
+        with proxy.frozen():
+            call.socket.sendall(request[:40_000])
+            time.sleep(TIMEOUT + 0.5)
+        time.sleep(1)
+        call.socket.sendall(request[40_000:])
+        assert (code(call.reply()), witness("EXISTS", "k"), call("SET", "k", 1)) == ("TRYAGAIN", 0, "OK")
+
+
+def test_a_scan_advances_even_if_each_step_outlasts_the_deadline(cluster: Cluster, witness: Connection) -> None:
+    witness("SET", "rare", 1)
+    with Proxy(cluster.endpoints, *DATABASES, timeout=f"{TIMEOUT}s") as proxy, proxy.connect() as call:
+        assert call("EXISTS", "rare") == 1
+        # The request spends most of its time in the socket, and the rest waiting for the node.
+        with cluster.nodes[0].frozen():
+            with proxy.frozen():
+                send(call, ["SCAN", 0, "MATCH", "rare*"])
+                time.sleep(TIMEOUT / 2)
+            time.sleep(TIMEOUT / 2 + 0.2)
+        cursor, found = call.reply()
+        assert cursor != b"0"
+        while cursor != b"0":
+            cursor, page = call("SCAN", cursor, "MATCH", "rare*")
+            found += page
+    assert found == [b"rare"]
+
+
 def test_a_connection_that_waits_to_be_accepted_is_late_too(proxy: Proxy, witness: Connection) -> None:
     with proxy.frozen():
         with proxy.connect() as caller:
@@ -156,12 +186,13 @@ def test_the_replies_of_a_pipeline_that_outlasts_its_deadline_say_what_has_run(
     cluster: Cluster, witness: Connection
 ) -> None:
     with Proxy(cluster.endpoints, *DATABASES, timeout="500ms") as proxy, proxy.connect() as call:
+        assert call("EXISTS", 0) == 0
         replies = list(map(code, call.pipeline(["INCR", number] for number in range(30_000))))
-    assert replies[-1] == "UNAVAILABLE"
+    assert (replies[0], replies[-1]) == (1, "UNAVAILABLE")
     assert set(replies) <= {1, "INDOUBT", "UNAVAILABLE"}
     written = {replies[int(key)] for key in witness("KEYS", "*")}
     assert written <= {1, "INDOUBT"}
-    assert witness("DBSIZE") >= replies.count(1)
+    assert set(witness("MGET", *(number for number, reply in enumerate(replies) if reply == 1))) == {b"1"}
 
 
 def test_a_whole_request_fails_after_one_timeout(cluster: Cluster, witness: Connection) -> None:

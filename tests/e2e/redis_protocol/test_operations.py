@@ -5,14 +5,15 @@ import socket
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
 from cluster import Cluster, binary
-from redis_proxy import Connection, Proxy, create_buckets
+from redis_proxy import Connection, Proxy, create_buckets, encode
 from redis_server import wait_until
 
 DATABASE = "--database=0=data"
@@ -71,6 +72,34 @@ def test_one_signal_stops_the_proxy(cluster: Cluster, number: signal.Signals, de
     with Proxy(cluster.endpoints, DATABASE, f"--shutdown-delay={delay}") as proxy:
         proxy.process.send_signal(number)
         assert proxy.process.wait(60) == 0
+
+
+def test_a_drain_does_not_cut_a_pipeline_that_keeps_arriving(cluster: Cluster) -> None:
+    with Proxy(cluster.endpoints, DATABASE, "--shutdown-delay=0s") as proxy, proxy.connect() as call:
+        assert call("DEL", "n") == 0
+        request = encode(["INCR", "n"])
+        call.socket.sendall(request[:5])
+        proxy.process.terminate()
+        for _ in range(8):
+            time.sleep(0.5)
+            call.socket.sendall(request[5:] + request[:5])
+        call.socket.sendall(request[5:])
+        assert [call.reply() for _ in range(9)] == list(range(1, 10))
+        with pytest.raises(ConnectionError):
+            call.reply()
+
+
+def test_a_drain_ends_a_busy_connection_between_its_pipelines(cluster: Cluster) -> None:
+    with Proxy(cluster.endpoints, DATABASE, "--shutdown-delay=0s") as proxy, proxy.connect() as call:
+        pipeline: list[list[object]] = [["INCR", "busy"]] * 20
+        total, began = call.pipeline(pipeline)[-1], time.monotonic()
+        proxy.process.terminate()
+        with suppress(ConnectionError):
+            while True:
+                total = call.pipeline(pipeline)[-1]
+        assert time.monotonic() - began < 10
+    with Proxy(cluster.endpoints, DATABASE) as proxy, proxy.connect() as call:
+        assert int(call("GET", "busy")) == total
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads the kernel's table of sockets")
