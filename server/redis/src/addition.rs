@@ -49,11 +49,11 @@ impl Addition {
     /// For [additive](is_additive) work on a key that was last seen in this state.
     pub(crate) fn of_additive(works: &[&Work], seen: &mut State) -> Option<Self> {
         let (first, seen) = (works.iter().flat_map(|work| &work.steps).next()?, Counter::of(seen)?);
-        // Nodes take an absent key for 0, which only an increment does too.
+        // Nodes take an absent key for 0, which only an increment that succeeds does too.
+        let mut absent = State::new(None, seen.now_ms);
+        first.apply(&mut absent);
         let (lowest, highest) = match seen.number {
-            _ if matches!(first, Step::Command(command, _) if INCREMENTS.contains(&command.name)) => {
-                (-NUMBER_MAX, NUMBER_MAX)
-            }
+            _ if absent.is_incremented => (-NUMBER_MAX, NUMBER_MAX),
             0 => return None,
             1.. => (1, NUMBER_MAX),
             ..0 => (-NUMBER_MAX, -1),
@@ -109,14 +109,15 @@ impl Counter {
         State::new(Some(Entry { value: Value::String(number.to_string().into()), expiry: self.expiry }), self.now_ms)
     }
 
-    /// `None` if the work writes nothing, leaves no number, or does not begin in time.
+    /// `None` if the work increments nothing, leaves no number, or does not begin in time. An increment by 0 is no way to
+    /// set a TTL: it would turn a `012` that was written meanwhile into `12`.
     fn effect(self, works: &[&Work], number: i64, until: Option<Instant>) -> Option<Effect> {
         let mut state = self.with(number);
         for work in works {
             until.is_none_or(|until| Instant::now() < until).then(|| work.apply(&mut state, None))?.ok()?;
         }
         let by = integer(&state.string().ok()??).ok()?.checked_sub(number)?;
-        (state.changes > 0).then(|| (by, state.expiry()))
+        (by != 0 || state.is_incremented).then(|| (by, state.expiry()))
     }
 }
 
@@ -134,11 +135,17 @@ pub(crate) fn is_additive(work: &Work) -> bool {
     matches!(work.guard, Guard::None) && work.steps.iter().all(is_additive)
 }
 
+/// Whether work may change the key as part of an [`Addition`], in which the key exists.
+pub(crate) fn may_write(work: &Work) -> bool {
+    let writes = |step: &Step| matches!(step, Step::Command(command, _) if INCREMENTS.contains(&command.name) || command.name.ends_with("EXPIRE"));
+    !is_additive(work) || work.steps.iter().any(writes)
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
-    use super::{Addition, Entry, Expiry, Guard, State, Step, Value, Work, is_additive};
+    use super::{Addition, Entry, Expiry, Guard, State, Step, Value, Work, is_additive, may_write};
     use crate::commands::Command;
 
     fn work(lines: &[&'static str]) -> Work {
@@ -176,7 +183,8 @@ mod tests {
     fn commands_whose_effect_is_the_same_for_every_number_become_one_increment() {
         assert_eq!(addition(None, &["INCR k", "GET k", "DECRBY k 5", "INCRBY k x"]), Some((-4, true, None)));
         assert_eq!(addition(Some("7"), &["INCR k", "EXPIRE k 60"]), Some((1, true, Some(60))));
-        assert_eq!(addition(Some("-7"), &["EXPIRE k 60"]), Some((0, false, Some(60))));
+        assert_eq!(addition(Some("-7"), &["EXPIRE k 60", "INCR k", "DECR k"]), Some((0, false, Some(60))));
+        assert_eq!(addition(Some("7"), &["INCRBY k x", "SET k 10 EX 60 NX", "INCR k"]), Some((1, false, None)));
         assert_eq!(addition(Some("7"), &["SET k 0 EX 9 NX", "INCR k"]), Some((1, false, None)));
     }
 
@@ -184,6 +192,8 @@ mod tests {
     fn no_other_commands_or_values_do() {
         for lines in [
             &["GET k"][..],
+            &["EXPIRE k 60"],
+            &["INCRBY k x", "EXPIRE k 60"],
             &["INCR k", "EXPIRE k 60 NX"],
             &["INCR k", "EXPIRE k 0", "INCR k"],
             &["INCR k", "APPEND k 0"],
@@ -195,5 +205,13 @@ mod tests {
             assert_eq!(addition(Some(value), &["INCR k"]), None, "{value}");
         }
         assert_eq!(addition(None, &["EXPIRE k 60", "INCR k"]), None);
+        assert_eq!(addition(None, &["INCRBY k x", "SET k 10 EX 60 NX", "INCR k"]), None);
+        assert!(Addition::by_trial(&[&work(&["GETEX k EX 60"])], &mut state(Some("7"))).is_none());
+    }
+
+    #[test]
+    fn reads_within_an_addition_write_nothing() {
+        let lines = ["GET k", "SETNX k 1", "DECR k", "PEXPIRE k 1", "GETEX k EX 1"];
+        assert_eq!(lines.map(|line| may_write(&work(&[line]))), [false, false, true, true, true]);
     }
 }

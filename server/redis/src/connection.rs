@@ -187,7 +187,7 @@ impl Connection {
                 if key != self.last_key && !self.session.has_independent_keys() {
                     self.finish_pending(0).await;
                 }
-                let reply = plan.start(&queues, key.clone(), deadline).boxed_local();
+                let reply = plan.start(&queues, self.session.id, key.clone(), deadline).boxed_local();
                 self.pending.push_back(Pending { name, reply, _memory: memory });
                 self.last_key = key;
             }

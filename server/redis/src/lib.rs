@@ -27,6 +27,7 @@ mod output;
 mod queue;
 mod reply;
 mod request;
+mod rounds;
 mod script;
 mod server;
 mod session;

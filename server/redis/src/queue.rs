@@ -23,17 +23,17 @@ use tokio::{
 
 use crate::{
     BUFFER_BYTES_MAX,
-    addition::{Addition, is_additive},
+    addition::{Addition, is_additive, may_write},
     deadline::{Deadline, LATE},
     memory::{FULL, Share},
     metrics::Metrics,
     reply::{Reply, TOO_LARGE, in_doubt, refusal, try_again},
+    rounds::{Room, Rounds},
     state::{Entry, Expiry, State, Value},
     work::{Done, Guard, Version, Work},
 };
 
-/// Maximum number of rounds in flight, each of which holds a value, and of scans, which hold several pages.
-const ROUNDS_MAX: usize = 256;
+/// Maximum number of scans in flight, each of which holds several pages.
 const SCANS_MAX: usize = 8;
 
 /// How long after its deadline a job waits for its round's error, which names the cause.
@@ -61,7 +61,7 @@ pub(crate) struct Queues {
     clock: ClusterClock,
     pub(crate) timeout: Duration,
     pub(crate) metrics: Arc<Metrics>,
-    rounds: Semaphore,
+    rounds: Rc<Rounds>,
     pub(crate) scans: Semaphore,
     /// Held by the `FLUSHDB` that is deleting.
     pub(crate) flushing: Mutex<()>,
@@ -81,6 +81,8 @@ pub(crate) struct Failure {
 struct Job {
     work: Work,
     deadline: Deadline,
+    /// The connection whose other jobs must stay in order with it, if it can have any.
+    connection: Option<u64>,
     /// Whether a write with its changes is in flight.
     is_writing: Rc<Cell<bool>>,
     /// Whether it shares no round, because one that it was in has been refused.
@@ -93,7 +95,13 @@ struct Job {
 type Again = (Vec<Job>, bool);
 
 impl Queues {
-    pub(crate) fn new(client: &Client, bucket: &str, timeout: Duration, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        client: &Client,
+        bucket: &str,
+        timeout: Duration,
+        rounds: Rc<Rounds>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         // The queues keep the order themselves.
         let bucket = client.bucket(bucket).unordered();
         Self {
@@ -102,7 +110,7 @@ impl Queues {
             clock: client.into(),
             timeout,
             metrics,
-            rounds: Semaphore::new(ROUNDS_MAX),
+            rounds,
             scans: Semaphore::new(SCANS_MAX),
             flushing: Mutex::default(),
             written_ms: Cell::new(0),
@@ -131,8 +139,19 @@ impl Queues {
         work: Work,
         deadline: Deadline,
     ) -> impl Future<Output = Result<Done, Failure>> + use<> {
+        self.submit_in_order(None, key, work, deadline)
+    }
+
+    /// The same, for a connection that may have several jobs in the queue.
+    pub(crate) fn submit_in_order(
+        self: &Rc<Self>,
+        connection: Option<u64>,
+        key: Bytes,
+        work: Work,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Done, Failure>> + use<> {
         let ((sender, mut receiver), is_writing) = (oneshot::channel(), Rc::new(Cell::new(false)));
-        let job = Job { work, deadline, is_writing: Rc::clone(&is_writing), is_alone: false, sender };
+        let job = Job { work, deadline, connection, is_writing: Rc::clone(&is_writing), is_alone: false, sender };
         if deadline.is_late() {
             job.refuse(LATE);
         } else {
@@ -156,16 +175,20 @@ impl Queues {
     }
 
     async fn work_on(self: Rc<Self>, key: Bytes) {
-        let (mut conflicts, mut is_contended) = (0, false);
+        let (mut conflicts, mut is_contended, mut lacked_bytes) = (0, false, 0);
         while self.waiting.borrow().get(&key).is_some_and(|jobs| !jobs.is_empty()) {
-            let permit = self.rounds.acquire().await;
+            let mut room = self.rounds.enter(lacked_bytes).await;
             let (again, has_conflicted) =
-                self.round(&key, self.take_round(&key), is_contended.then_some(conflicts)).await;
-            drop(permit);
+                self.round(&key, self.take_round(&key), is_contended.then_some(conflicts), &mut room).await;
+            lacked_bytes = room.lacked_bytes;
+            drop(room);
+            conflicts = if has_conflicted { conflicts + 1 } else { 0 };
             if let Some(jobs) = self.waiting.borrow_mut().get_mut(&key) {
                 again.into_iter().rev().for_each(|job| jobs.push_front(job));
+                if conflicts > CONFLICTS_BEFORE_TRIALS {
+                    send_first_to_back(jobs);
+                }
             }
-            conflicts = if has_conflicted { conflicts + 1 } else { 0 };
             if has_conflicted {
                 is_contended = true;
                 let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
@@ -187,7 +210,7 @@ impl Queues {
     }
 
     /// `conflicts` counts those in a row, if the key has had any.
-    async fn round(&self, key: &Bytes, jobs: Vec<Job>, conflicts: Option<u32>) -> Again {
+    async fn round(&self, key: &Bytes, jobs: Vec<Job>, conflicts: Option<u32>, room: &mut Room<'_>) -> Again {
         let Some(last) = jobs.iter().map(|job| job.deadline).max() else { return Again::default() };
         let (mut state, version) = match self.read(key, &jobs[0].work, last).await {
             Ok(read) => read,
@@ -201,8 +224,17 @@ impl Queues {
         {
             return self.add(key, addition, jobs, count).await;
         }
+        let read_bytes = state.memory_bytes();
         let (applied, later) = self.apply(jobs, &mut state, version.as_ref());
-        let written = self.send(&applied, |deadline| self.write(key, state, version, deadline)).await;
+        let held_bytes = if applied.is_empty() { 0 } else { write_bytes(read_bytes, &state, &applied) };
+        let mut memory = Share::of(&self.metrics.buffered_bytes);
+        let written = if room.hold(held_bytes) {
+            memory.resize(held_bytes);
+            self.send(&applied, |deadline| self.write(key, state, version, deadline)).await
+        } else {
+            None
+        };
+        drop(memory);
         let (mut again, has_conflicted) = match written {
             None => (applied.into_iter().map(|(job, _)| job).collect(), false),
             Some(Err(error)) => fail(applied, &error, matches!(error, Error::Conflict(_))),
@@ -270,15 +302,19 @@ impl Queues {
             }
             let unguarded: Vec<_> =
                 works.take_while(|work| matches!(work.guard, Guard::None)).take(TRIAL_JOBS_MAX).collect();
-            Addition::by_trial(&unguarded, state).map(|addition| (addition, unguarded.len()))
+            let mut of_first = |count| Some((Addition::by_trial(unguarded.get(..count)?, state)?, count));
+            of_first(unguarded.len()).or_else(|| (unguarded.len() > 1).then(|| of_first(1))?)
         })
     }
 
     /// Lets a node apply the first `count` jobs.
     async fn add(&self, key: &Bytes, addition: Addition, mut jobs: Vec<Job>, count: usize) -> Again {
         let (by, sums, ttl, later) = (addition.by, addition.sums.clone(), addition.ttl, jobs.split_off(count));
-        let applied: Vec<_> =
-            jobs.into_iter().map(|job| (job, Done { has_written: true, ..Done::default() })).collect();
+        let expect = |job: Job| {
+            let has_written = may_write(&job.work);
+            (job, Done { has_written, ..Done::default() })
+        };
+        let applied: Vec<_> = jobs.into_iter().map(expect).collect();
         let increment = |deadline: Deadline| async move {
             let bucket = ttl.into_iter().fold(self.bucket.clone().timeout(deadline.left()), Bucket::ttl);
             bucket.increment_within(key.clone(), by, sums, None).await
@@ -290,10 +326,12 @@ impl Queues {
             Some(Ok(sum)) => {
                 let works: Vec<_> = applied.iter().map(|(job, _)| &job.work).collect();
                 let mut results = addition.replay(&works, sum).into_iter().flatten();
-                for (job, _) in applied {
+                let unknown = "its reply could not be computed from the new number";
+                for (job, expected) in applied {
                     match results.next() {
                         Some(done) => self.finish(job, done),
-                        None => job.fail(in_doubt("its reply could not be computed from the new number"), true),
+                        None if expected.has_written => job.fail(in_doubt(unknown), true),
+                        None => job.refuse(try_again(unknown)),
                     }
                 }
                 Again::default()
@@ -410,6 +448,22 @@ fn fail(applied: Vec<(Job, Done)>, error: &Error, is_conflict: bool) -> Again {
         }
     }
     (again, has_conflicted)
+}
+
+/// A job that loses to every native increment must not hold up the increments of other callers.
+fn send_first_to_back(jobs: &mut VecDeque<Job>) {
+    match jobs.front().map(|first| first.connection) {
+        Some(connection @ Some(_)) => jobs.make_contiguous().sort_by_key(|job| job.connection == connection),
+        Some(None) => jobs.rotate_left(1),
+        None => {}
+    }
+}
+
+/// What a round holds during its write: the old value, to which replies may refer, the new one with its message, and the
+/// replies.
+fn write_bytes(read_bytes: usize, state: &State, applied: &[(Job, Done)]) -> usize {
+    let reply_bytes: usize = applied.iter().flat_map(|(_, done)| replies(done)).map(Reply::memory_bytes).sum();
+    read_bytes + 2 * state.memory_bytes() + reply_bytes
 }
 
 fn replies(done: &Done) -> impl Iterator<Item = &Reply> {

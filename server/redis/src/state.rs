@@ -16,6 +16,8 @@ pub(crate) struct State {
     pub(crate) changes: u32,
     /// Whether any command's result has depended on the key's entry.
     pub(crate) is_observed: bool,
+    /// Whether a command such as `INCR` has succeeded.
+    pub(crate) is_incremented: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -69,6 +71,10 @@ impl State {
 
     pub(crate) fn expiry(&mut self) -> Expiry {
         self.entry().map_or(Expiry::Never, |entry| entry.expiry)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.entry.as_ref().map_or(0, |entry| entry.value.memory_bytes())
     }
 
     pub(crate) fn replace(&mut self, entry: Option<Entry>) {

@@ -73,11 +73,12 @@ impl Plan {
     pub(crate) fn start(
         self,
         queues: &Rc<Queues>,
+        connection: u64,
         key: Bytes,
         deadline: Deadline,
     ) -> impl Future<Output = Reply> + use<> {
         let (steps, keys) = (self.parts().map(|part| self.step(&part[1..])).collect(), self.keys());
-        let done = queues.submit(key, Work { steps, guard: Guard::None }, deadline);
+        let done = queues.submit_in_order(Some(connection), key, Work { steps, guard: Guard::None }, deadline);
         async move { done.await.map_or_else(|it| it.reply, |done| keys.combine(done.replies.unwrap_or_default())) }
     }
 

@@ -21,6 +21,7 @@ use crate::{
     metrics::Metrics,
     queue::Queues,
     reply::{Reply, error, try_again},
+    rounds::Rounds,
 };
 
 /// The maximum number of clients. Each has an I/O thread, and a connection to every node.
@@ -44,6 +45,7 @@ pub(crate) struct Users {
     /// hold up other tokens.
     turns: RefCell<HashMap<String, Rc<Mutex<()>>>>,
     connecting: Semaphore,
+    rounds: Rc<Rounds>,
     metrics: Arc<Metrics>,
     last_anonymous_failure: RefCell<Option<(Instant, Reply)>>,
 }
@@ -81,6 +83,7 @@ impl Users {
             known: RefCell::default(),
             turns: RefCell::default(),
             connecting: Semaphore::new(CONNECTING_MAX),
+            rounds: Rc::new(Rounds::new()),
             metrics,
             last_anonymous_failure: RefCell::default(),
         }
@@ -154,7 +157,9 @@ impl Users {
         if known.len() >= USERS_MAX {
             return Err(error(format!("ERR this proxy serves at most {USERS_MAX} tokens at a time")));
         }
-        let queues = |bucket| Rc::new(Queues::new(&client, bucket, config.timeout, Arc::clone(&self.metrics)));
+        let queues = |bucket| {
+            Rc::new(Queues::new(&client, bucket, config.timeout, Rc::clone(&self.rounds), Arc::clone(&self.metrics)))
+        };
         let databases = config.databases.iter().map(|(number, database)| (*number, queues(&database.bucket))).collect();
         let user = Rc::new(User { token: token.to_owned(), databases, client, confirmation });
         Ok(Rc::clone(known.entry(token.to_owned()).or_insert(user)))

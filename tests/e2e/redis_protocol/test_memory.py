@@ -46,8 +46,37 @@ def test_forty_callers_at_once_get_replies_within_the_memory_limit(cluster: Clus
         print(f"{kind}: {proxy.peak_bytes() >> 20} MiB")
         assert proxy.peak_bytes() < PEAK_BYTES_MAX
         replies = [callers[0].reply() for _ in REQUESTS[kind]]
+        # A single large command may be refused for every caller. A smaller one must succeed below.
+        if len(replies) > 1:
+            firsts = [replies[0], *(caller.reply() for caller in callers[1:])]
+            assert not all(isinstance(reply, Error) for reply in firsts)
         assert {reply.code for reply in replies if isinstance(reply, Error)} <= {
             *("ERR", "EXECABORT", "INDOUBT", "OOM", "TRYAGAIN", "UNAVAILABLE")
         }
         stack.close()
         wait_until(lambda: proxy.metric("buffered_bytes") == 0)
+        with proxy.connect() as call:
+            assert not any(isinstance(call(*request[:20]), Error) for request in REQUESTS[kind][:3])
+
+
+def test_small_commands_on_large_values_succeed_within_the_memory_limit(cluster: Cluster) -> None:
+    keys = [f"large{number}" for number in range(256)]
+    with Proxy(cluster.endpoints, "--database=0=data,independent-keys") as proxy, ExitStack() as stack:
+        callers = [stack.enter_context(proxy.connect()) for _ in keys]
+        for caller, key in zip(callers, keys, strict=True):
+            caller.socket.sendall(encode(["APPEND", key, "y"]))
+        assert {caller.reply() for caller in callers} == {10**6 + 1}
+        print(f"{proxy.peak_bytes() >> 20} MiB")
+        assert proxy.peak_bytes() < 450 << 20
+
+
+def test_a_request_that_gets_no_memory_is_refused_in_its_place(cluster: Cluster) -> None:
+    unfinished = encode(["ECHO", "x" * (30 << 20)])[:-1]
+    with Proxy(cluster.endpoints, "--database=0=data", timeout="4s") as proxy, ExitStack() as stack:
+        call, *hoarders = (stack.enter_context(proxy.connect()) for _ in range(18))
+        for hoarder in hoarders:
+            hoarder.socket.sendall(unfinished)
+        wait_until(lambda: proxy.metric("buffered_bytes") >= len(hoarders) * (30 << 20))
+        replies = call.pipeline([["INCR", "n"], ["SET", "n", "x" * (8 << 20), "GET"], ["PING"]])
+        assert (replies[0], replies[1].code, replies[2]) == (1, "OOM", "PONG")
+        assert call("GET", "n") == b"1"

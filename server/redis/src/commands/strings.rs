@@ -112,6 +112,7 @@ pub(super) fn append(state: &mut State, arguments: &[Bytes]) -> Result<Reply, Re
 pub(super) fn increment(state: &mut State, amount: i64) -> Result<Reply, Reply> {
     let sum = add(state.string()?.as_ref(), amount)?;
     state.update(Value::String(sum.to_string().into()));
+    state.is_incremented = true;
     Ok(Reply::Integer(sum))
 }
 
