@@ -23,8 +23,8 @@ const EVIDENCE_BYTES: usize = 16;
 /// Accented letters in the code pages of DOS and the Macintosh, which `chardetng` would take for windows-1252.
 const FOREIGN_LETTERS: &[u8] = b"\x82\x83\x84\x87\x88\x89\x8a\x8b\x8e\x95\x98\x9a\x9b\x9f";
 
-/// Those that may end a word in windows-1252: a closing quote, a bullet and "š".
-const FOREIGN_WITHIN_WORDS: &[u8] = b"\x94\x95\x9a";
+/// The signs of windows-1252 that occur between letters: an ellipsis, apostrophes, dashes and the ligature "œ".
+const WITHIN_WORDS: &[u8] = b"\x85\x91\x92\x96\x97\x9c";
 
 pub(crate) type Stream = Box<dyn Read + Send>;
 
@@ -122,25 +122,37 @@ fn unicode(head: &[u8]) -> Option<&'static Encoding> {
 /// Whether text reads the same in windows-1252, which Excel writes in Western Europe and America, as in its most likely
 /// encoding. Guesses among the other code pages are not reliable enough to store data by them.
 fn is_western(head: &[u8]) -> bool {
-    let is_foreign = |bytes: &[u8]| {
-        let is_letter = match FOREIGN_WITHIN_WORDS.contains(&bytes[1]) {
-            true => bytes[2].is_ascii_alphabetic(),
-            false => FOREIGN_LETTERS.contains(&bytes[1]),
-        };
-        bytes[0].is_ascii_alphabetic() && is_letter
-    };
     let lacks_evidence = head.iter().all(|byte| byte.is_ascii() || FOREIGN_LETTERS.contains(byte));
     if lacks_evidence || has_utf_8(head) || is_binary(head) || head.windows(3).any(is_foreign) {
         return false;
     }
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     detector.feed(head, false);
-    let guess = detector.guess(None, Utf8Detection::Allow);
-    let western = WINDOWS_1252.decode(head).0;
-    // With little evidence, the detector takes "ø", "ì" and "ï" for rarer Baltic and Czech letters.
-    let is_mistaken = guess == ISO_8859_4 || guess == WINDOWS_1257 || guess == WINDOWS_1250 && western.contains('ï');
-    is_mistaken && head.iter().filter(|byte| !byte.is_ascii()).count() < EVIDENCE_BYTES
-        || guess.decode(head).0 == western
+    let (guess, western) = (detector.guess(None, Utf8Detection::Allow), WINDOWS_1252.decode(head).0);
+    let is_same = guess.decode(head).0 == western;
+    // The detector takes "£" for a Polish letter.
+    if guess == WINDOWS_1250 && western.chars().all(|character| character.is_ascii() || !character.is_alphabetic()) {
+        return true;
+    }
+    if head.iter().filter(|byte| !byte.is_ascii()).count() >= EVIDENCE_BYTES {
+        return is_same;
+    }
+    // In a short text, it takes "ø", "ì" and "ï" for rarer Baltic and Czech letters, and some of those for Icelandic ones.
+    let is_mistaken = [ISO_8859_4, WINDOWS_1257].contains(&guess) && !western.contains(['â', 'ç', 'î', 'û'])
+        || guess == WINDOWS_1250 && western.contains('ï');
+    (is_same || is_mistaken) && !western.contains(['ð', 'þ', 'ý'])
+}
+
+/// Whether the middle one of three bytes is a letter of another code page.
+fn is_foreign(bytes: &[u8]) -> bool {
+    let is_letter = |byte: u8| byte.is_ascii_alphabetic() || byte >= 0xc0;
+    match bytes[1] {
+        0x81 | 0x8d | 0x8f | 0x90 | 0x9d => true,
+        // An "é" of DOS or the Macintosh may end a word.
+        0x82 | 0x8e if bytes[0].is_ascii_alphabetic() => true,
+        byte @ 0x80..=0x9f => is_letter(bytes[0]) && is_letter(bytes[2]) && !WITHIN_WORDS.contains(&byte),
+        _ => false,
+    }
 }
 
 /// Whether text contains a non-ASCII character in UTF-8.

@@ -25,6 +25,7 @@ pub(crate) struct Header {
     columns: Columns,
     /// Its last line, counted from the start of the table.
     line: u64,
+    has_titles: bool,
 }
 
 pub(crate) struct Table<R> {
@@ -46,10 +47,19 @@ struct Candidate {
 impl Header {
     /// Searches the first rows for the columns of a record, and so finds the separator too.
     pub(crate) fn find(text: &[u8], options: &Options) -> Result<Option<Self>, Refusal> {
-        for Candidate { dialect, names, line } in candidates(text) {
-            if let Some(columns) = Columns::of(&names, options)? {
-                return Ok(Some(Self { dialect, columns, line }));
-            }
+        let rows = candidates(text);
+        for header in &rows {
+            let Some(columns) = Columns::of(&header.names, options)? else { continue };
+            let is_above =
+                |row: &&Candidate| row.line < header.line && row.dialect.separator == header.dialect.separator;
+            let above: Vec<&Candidate> = rows.iter().filter(is_above).collect();
+            header.check_titles(&above, options)?;
+            return Ok(Some(Self {
+                dialect: header.dialect,
+                columns,
+                line: header.line,
+                has_titles: !above.is_empty(),
+            }));
         }
         Ok(None)
     }
@@ -61,7 +71,29 @@ impl Header {
             b'\t' => "tabs",
             _ => "other separators",
         };
-        format!("a table with {separator}")
+        let titles = if self.has_titles { ", without the lines above its header" } else { "" };
+        format!("a table with {separator}{titles}")
+    }
+}
+
+impl Candidate {
+    /// Fails if the rows `above` this header look like a table that it is a row of. A single cell that has the key's name is
+    /// weaker evidence of a header than two.
+    fn check_titles(&self, above: &[&Candidate], options: &Options) -> Result<(), Refusal> {
+        let rows_min = if options.key_field.is_some() && options.value_field.is_none() { 1 } else { 2 };
+        let is_full = |row: &Self| row.names.len() == self.names.len() && row.names.iter().all(|name| !name.is_empty());
+        let has_no_gap = above.first().is_some_and(|first| self.line - first.line == above.len() as u64);
+        if self.names.len() < 2 || above.len() < rows_min || !has_no_gap || !above.iter().all(|row| is_full(row)) {
+            return Ok(());
+        }
+        Err(Refusal::with(
+            format!(
+                "row {} names the columns to load, but the rows above it look like data under the header `{}`",
+                above.len() + 1,
+                above[0].names.join("`, `")
+            ),
+            "name columns of the first row with --key-field and --value-field, or remove the rows above the header",
+        ))
     }
 }
 
@@ -134,6 +166,10 @@ impl<R: BufRead> Table<R> {
 
     fn line(&mut self, row: &Row) -> Result<Line, Refusal> {
         let refused = |what: &str, next| Err(Refusal::with(format!("line {}: {what}", row.first_line), next));
+        let bytes = row.fields.iter().flatten();
+        if 3 * bytes.clone().filter(|byte| **byte == 0).count() >= bytes.count().max(4) {
+            return refused("the text continues in UTF-16, as PowerShell's `>>` writes it", "convert one part");
+        }
         let mut cells = match row.flaw {
             None => cells(row)?,
             Some(Flaw::TextAfterQuote) => {

@@ -106,6 +106,22 @@ fn utf_16_may_contain_a_replacement_character_but_no_damage() {
 }
 
 #[test]
+fn a_row_is_not_taken_for_the_header() {
+    let by_id = Options { key_field: Some("id".into()), ..Options::default() };
+    assert!(refused(b"sku,name\nA2,id\nA3,cake\n", &by_id).contains("under the header `sku`, `name`"));
+    assert!(refused(b"a,1\nb,2\nkey,value\nz,9\n", &Options::default()).contains("row 3"));
+    for titles in ["Exported,2024\n", "Report,Sales\nExported,2024\n\n", "Report,\nExported,2024\n"] {
+        assert_eq!(read_as(format!("{titles}key,value\nz,9\n").as_bytes(), &Options::default()).len(), 1);
+    }
+}
+
+#[test]
+fn a_table_that_continues_in_utf_16_is_refused() {
+    let file = [b"key,value\r\n".to_vec(), b"a,1\r\n".repeat(200), utf_16("b,2", u16::to_le_bytes)].concat();
+    assert!(refused(&file, &Options::default()).contains("UTF-16"));
+}
+
+#[test]
 fn a_code_page_is_named_unless_its_letters_tell_it() {
     let expected = read_as(LINES.as_bytes(), &Options::default());
     let (bytes, _, _) = WINDOWS_1252.encode(LINES);
@@ -492,6 +508,7 @@ fn only_western_text_is_guessed() {
         "Loïc",
         "Anaïs, Hélène",
         "Tromsø",
+        "£5",
         "Müller, Miloš",
         "20 °C",
         "it’s",
@@ -508,6 +525,9 @@ fn only_western_text_is_guessed() {
         (WINDOWS_1250, "Dvořák, Příbram"),
         (IBM866, "Привет"),
         (SHIFT_JIS, "ユーザー,日本"),
+        (SHIFT_JIS, "りんご"),
+        (SHIFT_JIS, "山田"),
+        (encoding_rs::WINDOWS_1257, "Jānis Bērziņš"),
         (GB18030, "中文 and English"),
         (MACINTOSH, "Müller, Zürich"),
         (MACINTOSH, "naïve"),
