@@ -325,7 +325,7 @@ fn method(Method { name, method, cluster }: Method) -> Result<Exit, CommandError
 fn disable(Disable { yes, cluster }: Disable) -> Result<Exit, CommandError> {
     if !yes {
         let message = "this deletes all users and turns authentication off; nothing was changed";
-        return Err(CommandError::new(Exit::Refused, message).next("quorate auth disable --yes"));
+        return Err(CommandError::usage(message).next("quorate auth disable --yes"));
     }
     list(&cluster, &client::with_connection(&cluster, async |connection| Ok(users::disable(connection).await?))?)
 }

@@ -211,7 +211,7 @@ def test_only_auth_disable_removes_the_last_user() -> None:
             bearer = {"Authorization": f"Bearer {root}"}
             assert status_of(node, "DELETE", f"/v1/users/{name}", bearer, host="127.0.0.1") == 409
         shop = quorate("auth add shop --owner data", **operator)
-        quorate("auth disable", code=EXIT_REFUSED, **operator)
+        quorate("auth disable", code=2, **operator)
         quorate("auth disable --yes", code=EXIT_REFUSED, QUORATE_URL=url, QUORATE_TOKEN=shop)
         quorate("kv put key value", code=EXIT_REFUSED, QUORATE_URL=url)
         quorate("auth disable --yes", **operator)

@@ -93,7 +93,7 @@ def test_a_failed_dump_keeps_the_previous_one_and_resumes_only_with_the_same_opt
     # As a kill leaves it: a state from the middle, and more lines after the place that it names.
     lines = Path("good").read_bytes().splitlines(keepends=True)
     state = json.loads(Path("nightly.dump-state").read_text())
-    state |= {"last": cursor_of(sh, 100), "bytes": len(b"".join(lines[:100])) - 2, "records": 100}
+    state |= {"last": cursor_of(sh, 100), "bytes": len(b"".join(lines[:100]).rstrip(b" \t}\n")), "records": 100}
     Path("nightly.dump-state").write_text(json.dumps(state))
     for other in ("--bucket other", "--prefix 1", "--segment 0/2", "--readable", "--level one"):
         assert f"without {other}" in sh(f"{dump} --resume {other}", USAGE)
@@ -111,7 +111,16 @@ def cursor_of(sh: Shell, count: int) -> str:
 
 
 @pytest.mark.parametrize(
-    "part", ["head -1 good", "head -197 good", "sed '$d' good", "sed 7d good", "tail -5 good", "head -9 good; cat good"]
+    "part",
+    [
+        "head -1 good",
+        "head -197 good",
+        "sed '$d' good",
+        "sed 7d good",
+        "sed -n 2,198p good",
+        "tail -5 good",
+        "head -9 good; cat good",
+    ],
 )
 def test_a_dump_that_lacks_lines_is_incomplete(sh: Shell, part: str) -> None:
     sh(f"{{ {part}; }} > part")

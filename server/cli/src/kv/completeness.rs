@@ -16,6 +16,7 @@ pub(super) struct DumpTally {
     ended: u64,
     /// The number of records that the ended dumps had.
     expected: u64,
+    marked: u64,
     pub(super) found: u64,
 }
 
@@ -23,13 +24,14 @@ impl DumpTally {
     /// Counts a record, valid or not.
     pub(super) fn add(&mut self, mark: Option<DumpMark>) {
         self.found += 1;
+        self.marked += u64::from(mark.is_some());
         match mark {
             Some(DumpMark::First) => self.begun += 1,
             Some(DumpMark::Last { records }) => {
                 self.ended += 1;
                 self.expected = self.expected.saturating_add(records);
             }
-            None => {}
+            Some(DumpMark::Inner) | None => {}
         }
     }
 
@@ -37,11 +39,12 @@ impl DumpTally {
         if self.begun > self.ended {
             return Some("a dump lacks its last record: it is unfinished, or was cut off or filtered".into());
         }
-        let (found, expected) = (grouped(self.found), grouped(self.expected));
-        if self.found < self.expected {
+        let (found, expected) = (grouped(self.marked), grouped(self.expected));
+        if self.marked < self.expected {
             return Some(format!("the input has only {found} of the {expected} dumped records"));
         }
-        (self.begun < self.ended).then(|| "a dump lacks its first record: it was cut off or filtered".into())
+        let lacks_beginning = self.begun < self.ended || self.marked > 0 && self.ended == 0;
+        lacks_beginning.then(|| "the input has only a part of a dump: it was cut off or filtered".into())
     }
 }
 
@@ -57,7 +60,7 @@ pub(super) fn check(gaps: &[String], is_allowed: bool) -> Result<(), CommandErro
 
 #[cfg(test)]
 mod tests {
-    use import::DumpMark::{self, First, Last};
+    use import::DumpMark::{self, First, Inner, Last};
 
     use super::DumpTally;
 
@@ -69,11 +72,18 @@ mod tests {
 
     #[test]
     fn only_missing_records_make_a_dump_incomplete() {
-        let (first, last) = (Some(First), Some(Last { records: 3 }));
-        for whole in [&[][..], &[None], &[first, None, last], &[last, first, None], &[first, None, last, None]] {
+        let (first, inner, last) = (Some(First), Some(Inner), Some(Last { records: 3 }));
+        for whole in [&[][..], &[None], &[first, inner, last], &[last, first, inner], &[first, inner, last, None]] {
             assert!(is_complete(whole), "{whole:?}");
         }
-        for part in [&[first][..], &[first, None], &[first, last], &[None, None, last], &[first, first, None, last]] {
+        for part in [
+            &[first][..],
+            &[inner],
+            &[first, inner],
+            &[first, last, None],
+            &[inner, inner, last],
+            &[first, first, inner, last],
+        ] {
             assert!(!is_complete(part), "{part:?}");
         }
     }

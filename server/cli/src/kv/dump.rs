@@ -273,6 +273,9 @@ impl Dump {
         dumper.out.finish()?;
         state_file.map_or(Ok(()), StateFile::remove)?;
         connection.close().await;
+        if dumper.out.records == 0 {
+            eprintln!("warning: the dump is empty; if that is unexpected, check the bucket's name");
+        }
         let seconds = dumper.progress.elapsed().as_secs_f64().max(1e-9);
         eprintln!(
             "{} keys ({}) dumped in {seconds:.1} s: {} keys/s",
@@ -359,7 +362,7 @@ impl Dump {
 
 /// A gap if a release up to 0.4.0 was interrupted while it wrote this file. It wrote in place, and without marks.
 pub(super) fn unfinished_state(dump: &Path) -> Option<String> {
-    let file = StateFile::new(output_file::with_suffix(dump, STATE_SUFFIX), None);
+    let file = StateFile::new(output_file::with_suffix(&dump.canonicalize().ok()?, STATE_SUFFIX), None);
     file.is_of_earlier_release::<DumpState>()
         .then(|| format!("{} is an unfinished dump, because {} exists", dump.display(), file.path.display()))
 }
@@ -493,7 +496,8 @@ impl Output {
             (0, _) => return,
             (1, false) => Some(DumpMark::First),
             // A single record is either there or not.
-            (1, true) | (_, false) => None,
+            (1, true) => None,
+            (_, false) => Some(DumpMark::Inner),
             (records, true) => Some(DumpMark::Last { records }),
         };
         self.line.extend(mark.map(DumpMark::text).unwrap_or_default().as_bytes());
