@@ -42,6 +42,18 @@ async function store(name = 'Store') {
   await draft().waitFor({ state: 'detached' });
 }
 
+/** Checks the message about the last action, and dismisses all messages. */
+async function reported(text) {
+  await page.locator('.toast').last().filter({ hasText: text }).waitFor();
+  await page.locator('#toasts').evaluate((toasts) => toasts.replaceChildren());
+}
+
+async function remove() {
+  await button('Delete…').click();
+  await button('Delete').click();
+  await page.getByRole('dialog').waitFor({ state: 'detached' });
+}
+
 async function discard() {
   await open('overview');
   await button('Discard').click();
@@ -161,6 +173,122 @@ describe('editing in the console', { timeout: 600_000 }, () => {
     await button('Reload').click();
     await store('Replace 2 siblings');
     assert.deepEqual(await values('plain/keys/raced'), ['merged']);
+  });
+
+  it('keeps only what the user has changed when it reloads', async () => {
+    await put('strong/keys/lease', 'v1');
+    // Text that is typed and taken back is no change.
+    await edit('strong/lease', 'v1 and more');
+    await draft().fill('v1');
+    await expiry().fill('1h');
+    await put('strong/keys/lease', 'v2');
+    await button('Store').click();
+    await page.getByText('Press Reload').waitFor();
+    await button('Reload').click();
+    await shown('v2');
+    await store();
+    const [saved] = await siblings('strong/keys/lease');
+    assert.deepEqual([saved.value, saved.expires !== null], ['v2', true]);
+
+    await edit('strong/lease', 'mine');
+    await expiry().fill('5m');
+    await expiry().fill(`${saved.expires} UTC`);
+    await put('strong/keys/lease', 'v3');
+    await button('Reload').click();
+    await shown('v3');
+    assert.deepEqual([await draft().inputValue(), await expiry().inputValue()], ['mine', '']);
+    await store();
+  });
+
+  it('does not bring back a value that was deleted or replaced by siblings', async () => {
+    for (const [key, others] of [
+      ['deleted', []],
+      ['split', ['v2', 'v3']],
+    ]) {
+      await put(`plain/keys/${key}`, 'v1');
+      await edit(`plain/${key}`, 'v1');
+      await expiry().fill('1h');
+      await api('DELETE', `buckets/plain/keys/${key}`);
+      for (const value of others) {
+        await put(`plain/keys/${key}?as_sibling=true`, value);
+      }
+      await button('Reload').click();
+      await page.getByText('no longer has the value').waitFor();
+      assert.deepEqual([await draft().inputValue(), await expiry().inputValue()], ['', '1h']);
+      assert.ok(await page.locator('.editor [type=submit]').isDisabled());
+      await draft().fill('mine');
+      await store(/^(Store|Replace)/);
+      assert.deepEqual(await values(`plain/keys/${key}`), ['mine']);
+    }
+  });
+
+  it('says what a store did after a concurrent write', async () => {
+    for (const [bucket, message, left] of [
+      ['latest', 'This replaced a value that was written after', ['mine']],
+      ['plain', 'The key now has 2 siblings', ['mine', 'theirs']],
+    ]) {
+      await put(`${bucket}/keys/told`, 'first');
+      await edit(`${bucket}/told`, 'mine');
+      await put(`${bucket}/keys/told`, 'theirs');
+      await store();
+      await reported(message);
+      assert.deepEqual((await values(`${bucket}/keys/told`)).sort(), left);
+    }
+    await edit('latest/told', 'unraced');
+    await store();
+    await reported(/^Stored\.×$/);
+  });
+
+  it('says what a delete did', async () => {
+    for (const [type, first, second, message] of [
+      ['counter', { add: 5 }, { add: 2 }, 'The counter is now 7'],
+      ['set', { add: ['5'] }, { add: ['2'] }, 'It still holds a set'],
+      ['map', { put: { a: 5 } }, { put: { b: 2 } }, 'It still holds a map'],
+    ]) {
+      await api('POST', `buckets/plain/${type}s/${type}`, JSON.stringify(first));
+      await open(`keys/plain/${type}`);
+      await shown('5');
+      await api('POST', `buckets/plain/${type}s/${type}`, JSON.stringify(second));
+      await remove();
+      await reported(new RegExp(`^The key was not deleted.*${message}`));
+      await remove();
+      await reported(/^Deleted\.×$/);
+    }
+    const overwrite = (path) => put(path, 'newer');
+    const erase = (path) => api('DELETE', `buckets/${path}`);
+    for (const [bucket, key, change, message] of [
+      ['plain', 'added', (path) => overwrite(`${path}?as_sibling=true`), /^Deleted the values shown.*1 newer value/],
+      ['latest', 'replaced', overwrite, /^The key was not deleted.*1 newer value/],
+      ...['plain', 'latest', 'strong'].map((name) => [name, 'erased', erase, 'was already deleted']),
+    ]) {
+      await put(`${bucket}/keys/${key}`, 'old');
+      await open(`keys/${bucket}/${key}`);
+      await shown('old');
+      await change(`${bucket}/keys/${key}`);
+      await remove();
+      await reported(message);
+    }
+  });
+
+  it('asks before a file replaces unsaved text', async () => {
+    const upload = (text) =>
+      page.getByLabel('Or upload').setInputFiles({ name: 'a.txt', mimeType: 'text/plain', buffer: Buffer.from(text) });
+    const question = page.getByRole('dialog', { name: 'Discard your edits?' });
+    await put('plain/keys/file', 'old');
+    await edit('plain/file', 'old');
+    // A file leaves the expiry as it is, so there is nothing to ask.
+    await expiry().fill('1h');
+    await upload('first');
+    await until('the file is shown', async () => (await draft().inputValue()) === 'first');
+    await draft().fill('unsaved');
+    await upload('second');
+    await question.getByRole('button', { name: 'Cancel' }).click();
+    assert.deepEqual([await draft().inputValue(), await page.getByLabel('Or upload').inputValue()], ['unsaved', '']);
+    await upload('second');
+    await button('Discard').click();
+    await store();
+    const [saved] = await siblings('plain/keys/file');
+    assert.deepEqual([saved.value, saved.expires !== null], ['second', true]);
   });
 
   it('opens a ranking by score, and stores nothing but scores in it', async () => {
@@ -319,5 +447,45 @@ describe('editing in the console', { timeout: 600_000 }, () => {
     await page.getByRole('link', { name: 'games' }).waitFor();
     await until('the dialogs are gone', async () => (await page.locator('dialog').count()) === 0);
     assert.doesNotMatch(page.url() + (await page.content()), /payroll|salaries|confidential|a raise/);
+  });
+
+  it('leads the history entries of another user to a clean page', async () => {
+    const go = (step) =>
+      page.evaluate(
+        (delta) =>
+          new Promise((resolve) => {
+            addEventListener('hashchange', () => requestAnimationFrame(resolve), { once: true });
+            history.go(delta);
+          }),
+        step,
+      );
+    const assertClean = async () => assert.doesNotMatch(page.url() + (await page.content()), /payroll|secret/);
+    const newToken = async (user) => (await api('POST', `users/${user}/tokens`, '{}')).token;
+    const expire = async () => {
+      const { users } = await api('GET', 'users');
+      for (const { name } of users.find((user) => user.name === 'ann').tokens) {
+        await api('DELETE', `users/ann/tokens/${name}`);
+      }
+    };
+    const reload = () => expire().then(() => page.reload());
+    for (const leave of [expire, reload, () => button('Sign out').click()]) {
+      await button('Sign out').click();
+      await signIn(await newToken('ann'));
+      await signedIn('ann');
+      for (const key of ['secret1', 'secret2', 'secret3']) {
+        await open(`keys/payroll/${key}`);
+      }
+      await go(-1);
+      assert.match(page.url(), /secret2$/, 'her own entries work');
+      await leave();
+      await signIn(await newToken('bob'));
+      await signedIn('bob');
+      await assertClean();
+      await go(1);
+      await assertClean();
+      await open('keys/games');
+      await go(-3);
+      await assertClean();
+    }
   });
 });

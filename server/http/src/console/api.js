@@ -4,6 +4,7 @@
 
 /** The token is forgotten with the tab, and no other site can read it. */
 const TOKEN = 'quorate-token';
+const USER = 'quorate-user';
 
 /** A healthy node answers in milliseconds. One that asks others for their state waits for each of them. */
 const TIMEOUT_MS = 15_000;
@@ -17,6 +18,13 @@ export const session = {
   },
   signOut() {
     sessionStorage.removeItem(TOKEN);
+  },
+  /** Who last used this tab and has not signed out, or null. It outlives an expired token and a reload. */
+  get user() {
+    return sessionStorage.getItem(USER) || null;
+  },
+  set user(name) {
+    sessionStorage.setItem(USER, name ?? '');
   },
 };
 
@@ -123,6 +131,9 @@ export function textOf(bytes) {
 }
 
 export const bytesOf = (text) => new TextEncoder().encode(text);
+
+/** @type {(one: Uint8Array, other: Uint8Array) => boolean} */
+export const isSameBytes = (one, other) => one.length === other.length && one.every((byte, at) => byte === other[at]);
 
 export function base64Of(bytes) {
   let text = '';
@@ -269,7 +280,7 @@ export async function readKey(scope, key) {
   return { siblings, context: found.context, answered: found.receipt.answered };
 }
 
-/** Replaces exactly what was read with this context. Returns how many siblings there are now. */
+/** Replaces exactly what was read with this context. Returns how many siblings are stored, including those that `lww` hides. */
 export async function putKey(scope, key, bytes, { context, expiry }) {
   const address = addressOf(scope, key);
   if (address === null) {
@@ -282,11 +293,7 @@ export async function putKey(scope, key, bytes, { context, expiry }) {
 
 export async function deleteKey(scope, key, context) {
   const address = addressOf(scope, key);
-  if (address === null) {
-    return (await operate('delete', scope, key, { context })).siblings;
-  }
-  const deleted = await request('DELETE', address, { headers: { 'Quorate-Context': context } });
-  return Number(deleted.headers.get('quorate-siblings'));
+  await (address === null ? operate('delete', scope, key, { context }) : request('DELETE', address, { headers: { 'Quorate-Context': context } }));
 }
 
 /**

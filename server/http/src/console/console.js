@@ -1,19 +1,19 @@
 /**
- * The console's page: its tabs, what it asks the node and how often, sign in, and the keys. It keeps nothing but a token, and that only
- * until the tab is closed.
+ * The console's page: its tabs, what it asks the node and how often, sign in, and the keys. It keeps nothing but a token and its
+ * user's name, and those only until the tab is closed.
  */
 
 import { mayEdit } from './access.js';
 import {
-  Problem, base64Of, bytesOf, decodeKey, deleteKey, encodeKey, get, hexOf, listKeys, listRanking, parseToken, putKey,
-  readKey, request, session, textOf,
+  Problem, base64Of, bytesOf, decodeKey, deleteKey, encodeKey, get, hexOf, isSameBytes, listKeys, listRanking,
+  parseToken, putKey, readKey, request, session, textOf,
 } from './api.js';
 import { autopilot } from './autopilot.js';
 import { backups } from './backups.js';
 import { COUNTED_MAX, buckets, isGone } from './buckets.js';
 import { action, bytes, clockTime, count, duration, el, entry, facts, patch, prose, several } from './charts.js';
 import { disk } from './disk.js';
-import { confirmDiscard, drawEditor, modeButtons, newEditor, reloaded } from './editor.js';
+import { confirmDiscard, drawEditor, hasChanges, modeButtons, newEditor, reloaded } from './editor.js';
 import { hotKeys } from './hot-keys.js';
 import { load as loadView } from './load.js';
 import { isRanking, protectRanking } from './rankings.js';
@@ -98,7 +98,9 @@ async function poll(name) {
       return;
     }
     Object.assign(feed, { data, problem: null, at: Date.now() });
-    lastUser = app.feeds.whoami.data?.user ?? lastUser;
+    if (name === 'whoami' && data.user) {
+      setUser(data.user);
+    }
   } catch (problem) {
     if (turn !== feed.turn) {
       return;
@@ -150,7 +152,30 @@ let isSignedOut = false;
 let isSigningIn = false;
 
 /** The user whose data the page holds. */
-let lastUser = null;
+let lastUser = session.user;
+
+function setUser(user) {
+  lastUser = user;
+  session.user = user;
+  markEntry();
+}
+
+/** Records whose history entry this is. A page can't remove entries, so it cleans each one when another user arrives at it. */
+function markEntry() {
+  if (!history.state?.user) {
+    history.replaceState({ user: lastUser }, '');
+  }
+}
+
+const cleanEntry = () => history.replaceState(null, '', `#${place().view}`);
+
+/** Makes the current history entry this user's, without the names that another user has left in it. */
+function enterEntry() {
+  if (history.state?.user && history.state.user !== lastUser) {
+    cleanEntry();
+  }
+  markEntry();
+}
 
 /** Continues with the token that `obtain` returns. Requests that are refused meanwhile don't open the sign-in dialog. */
 async function signInWith(obtain) {
@@ -194,7 +219,7 @@ function signIn(why) {
       // What was refused before is asked for again, but not at the cost of a value that the user is writing.
       forgetKeys();
     }
-    lastUser = me.user;
+    setUser(me.user);
     openKeys();
     tick();
   };
@@ -216,12 +241,15 @@ function forgetUser() {
   forgetKeys();
   document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
   element('toasts').replaceChildren();
-  history.replaceState(null, '', `#${place().view}`);
+  cleanEntry();
 }
 
 function signOut() {
   confirmDiscard(keys.editor, () => {
     session.signOut();
+    isSignedOut = true;
+    forgetAnswers();
+    setUser(null);
     forgetUser();
     location.reload();
   });
@@ -615,25 +643,82 @@ function saveFile(value) {
   setTimeout(() => URL.revokeObjectURL(address), 60_000);
 }
 
+/** The key's values, or null if they can't be read. That does not fail the write that they are read for. */
+const currentValues = (scope, key) => readKey(scope, key).then(({ siblings }) => siblings, () => null);
+
+const isAmong = (siblings, { clock, written, bytes: value }) =>
+  siblings.some((one) => one.clock === clock && one.written === written && isSameBytes(one.bytes, value));
+
+/** What a delete of the values `shown` did, judged by the key's values just before and after it. */
+function deleteOutcome(shown, before, after) {
+  if (after === null) {
+    return ['warning', 'The delete was accepted, but the key could not be read again to see what is left.'];
+  }
+  if (after.length === 0) {
+    return before?.length === 0 ? ['warning', 'The key was already deleted or had expired.'] : ['ok', 'Deleted.'];
+  }
+  if (after.some((one) => isAmong(shown, one) && (!one.type || after.length === 1))) {
+    return ['warning', 'The delete was accepted, but a read still returns a value that was shown. Press Reload to check again.'];
+  }
+  // A changed counter, set or map can still contain what was shown.
+  const typed = after.find((one) => one.type);
+  if (typed) {
+    const now = typed.type === 'counter' ? `The counter is now ${textOf(typed.bytes)}` : `It still holds a ${typed.type}`;
+    return ['warning', `The key was not deleted, because it has changed since you read it. ${now}.`];
+  }
+  const left = several(after.length, 'newer value');
+  return before?.some((one) => isAmong(shown, one))
+    ? ['warning', `Deleted the values shown. The key still has ${left}.`]
+    : ['warning', `The key was not deleted, because it has changed since you read it. It has ${left}.`];
+}
+
+/** What a put of `value` did, judged by the number of siblings that it reported and by the key's values after it. */
+function storeOutcome(value, total, after) {
+  if (after === null) {
+    return ['warning', 'Stored, but the key could not be read again.'];
+  }
+  if (!after.some((one) => isSameBytes(one.bytes, value))) {
+    return ['warning', `Stored, but a read of the key now returns ${after.length === 0 ? 'no' : 'another'} value.`];
+  }
+  if (after.length > 1) {
+    return ['warning', `Stored. The key now has ${after.length} siblings because of concurrent writes.`];
+  }
+  return total > 1 ? ['warning', 'Stored. This replaced a value that was written after you read the key.'] : ['ok', 'Stored.'];
+}
+
+const isConflict = (problem) => problem.code === 'conflict' && !problem.maybeApplied;
+
 function remove(key, siblings, context) {
   const { bucket, group, found } = keys;
-  const what = siblings.length > 1 ? `its ${siblings.length} siblings` : `its value of ${bytes(siblings[0].bytes.length)}`;
+  const [{ type, bytes: value }] = siblings;
+  const what = siblings.length > 1 ? `its ${siblings.length} siblings` : `its ${type ?? `value of ${bytes(value.length)}`}`;
   ask({
     title: 'Delete this key?',
     content: [
       el('p', {}, el('b.text', {}, nameOf(key)), ' in ', keys.group && [groupName(keys.group), ' of '], `${keys.bucket}, with ${what}.`),
-      el('p.quiet', {}, 'Values written since you read the key are kept.'),
+      el('p.quiet', {}, type ? `If the ${type} has changed since you read it, all or part of it is kept.` : 'Values written since you read the key are kept.'),
     ],
     confirm: 'Delete',
     kind: 'danger',
     run: async () => {
-      const left = await deleteKey({ bucket, group }, key, context);
-      notify(left > 0 ? 'warning' : 'ok', left > 0 ? 'Deleted the values shown. Another value was written concurrently.' : 'Deleted.');
+      const before = await currentValues({ bucket, group }, key);
+      try {
+        await deleteKey({ bucket, group }, key, context);
+      } catch (problem) {
+        if (!isConflict(problem)) {
+          throw problem;
+        }
+        // A strong bucket also refuses to delete a key that is already gone.
+        if (before?.length !== 0) {
+          throw new Problem({ detail: 'The key has changed since you read it, so nothing was deleted. Press Cancel, then Reload to see its value' });
+        }
+      }
+      notify(...deleteOutcome(siblings, before, await currentValues({ bucket, group }, key)));
       // The browser's Back button works while a dialog is open.
       if (keys.found !== found) {
         return;
       }
-      if (!keys.editor?.isTouched) {
+      if (!hasChanges(keys.editor)) {
         keys.editor = null;
       }
       loadKey();
@@ -665,10 +750,10 @@ async function save(value, expiry) {
   try {
     await protectRanking({ bucket, group }, key, value);
     const total = await putKey({ bucket, group }, key, value, { context, expiry });
-    notify(total > 1 ? 'warning' : 'ok', total > 1 ? `Stored. The key now has ${total} siblings because of concurrent writes.` : 'Stored.');
+    notify(...storeOutcome(value, total, await currentValues({ bucket, group }, key)));
   } catch (problem) {
     askForToken(problem);
-    throw problem.code === 'conflict' && !problem.maybeApplied
+    throw isConflict(problem)
       ? new Problem({ detail: 'The key has changed since you read it, so nothing was stored. Press Reload to see its value, and store again' })
       : problem;
   }
@@ -682,10 +767,24 @@ async function save(value, expiry) {
 
 // From here on the page lives.
 
-addEventListener('hashchange', ({ oldURL, newURL }) => {
-  if (keys.editor?.isTouched && !isAtOpenKey()) {
+// A link to the current address resets the entry's state without a change of the hash.
+addEventListener('popstate', markEntry);
+// The browser may restore a whole page that was left before another user signed in.
+addEventListener('pageshow', ({ persisted }) => {
+  if (persisted && lastUser !== session.user) {
+    lastUser = session.user;
+    forgetAnswers();
+    forgetUser();
+    drawNow();
+    location.reload();
+  }
+});
+addEventListener('hashchange', ({ oldURL }) => {
+  enterEntry();
+  const newURL = location.href;
+  if (hasChanges(keys.editor) && !isAtOpenKey()) {
     // A change of the hash can't be canceled. Replacing its entry would break the Back button.
-    history.pushState(null, '', oldURL);
+    history.pushState({ user: lastUser }, '', oldURL);
     confirmDiscard(keys.editor, () => {
       keys.editor = null;
       location.assign(newURL);
@@ -700,7 +799,7 @@ addEventListener('hashchange', ({ oldURL, newURL }) => {
   scrollTo(0, 0);
 });
 addEventListener('beforeunload', (event) => {
-  if (keys.editor?.isTouched) {
+  if (hasChanges(keys.editor)) {
     event.preventDefault();
   }
 });
@@ -713,6 +812,7 @@ element('skip').onclick = (event) => {
   event.preventDefault();
   element('main').focus();
 };
+enterEntry();
 forgetKeys();
 openKeys();
 tick();

@@ -2,7 +2,7 @@
 
 /** @import { Editor, EditorHost, Mode, Sibling } from './types.js' */
 
-import { Problem, base64Of, bytesOf, fromBase64, fromHex, hexOf, textOf } from './api.js';
+import { Problem, base64Of, bytesOf, fromBase64, fromHex, hexOf, isSameBytes, textOf } from './api.js';
 import { action, bytes, el, entry, prose } from './charts.js';
 import { expiryText, parseExpiry } from './expiry.js';
 import { dialog } from './forms.js';
@@ -22,36 +22,63 @@ let turns = 0;
  * @returns {Editor}
  */
 export function newEditor(sibling) {
-  const expiry = expiryText(sibling?.expires ?? null);
-  const state = { expiry, isExpiryTouched: false, isTouched: false, isBusy: false, problem: '' };
-  return { ...contents(sibling?.bytes ?? new Uint8Array()), ...state };
+  const base = { value: sibling?.bytes ?? new Uint8Array(), expiry: expiryText(sibling?.expires ?? null) };
+  return { ...contents(base.value), expiry: base.expiry, base, needsValue: false, isBusy: false, problem: '' };
 }
+
+/** @param {Editor} editor */
+const isValueChanged = ({ isValid, value, base }) => !isValid || !isSameBytes(value, base.value);
+
+/** @param {Editor} editor */
+const isExpiryChanged = ({ expiry, base }) => expiry.trim() !== base.expiry;
+
+/** @param {Editor | null} editor */
+export const hasChanges = (editor) => editor !== null && (isValueChanged(editor) || isExpiryChanged(editor));
 
 /**
  * The editor after its key was read again. What the user has changed stays, and the rest follows the key's value.
  * @param {Editor} editor
  * @param {Sibling[]} siblings
- * @returns {Editor}
+ * @returns {Editor | null} Null if nothing is left to edit.
  */
 export function reloaded(editor, siblings) {
-  const [only] = siblings;
-  editor.problem = '';
-  if (only === undefined || siblings.length > 1 || only.type) {
-    return editor;
+  const isSource = (/** @type {Sibling} */ one) => isSameBytes(one.bytes, editor.base.value);
+  const source = siblings.length > 1 ? siblings.find(isSource) : siblings.find((one) => !one.type);
+  if (!source && !hasChanges(editor)) {
+    return null;
   }
-  if (!editor.isTouched) {
-    return newEditor(only);
+  const base = {
+    value: source?.bytes ?? new Uint8Array(),
+    expiry: expiryText(lastExpiry(source ? [source] : siblings)),
+  };
+  if (!isValueChanged(editor)) {
+    editor.needsValue = !source && (editor.needsValue || siblings.length > 0 || editor.value.length > 0);
+    Object.assign(editor, !isSameBytes(editor.value, base.value) && contents(base.value));
   }
-  return Object.assign(editor, !editor.isExpiryTouched && { expiry: expiryText(only.expires) });
+  if (!isExpiryChanged(editor) && editor.expiry !== base.expiry) {
+    turns += 1;
+    Object.assign(editor, { expiry: base.expiry, turn: turns });
+  }
+  return Object.assign(editor, { base, problem: '' });
+}
+
+/**
+ * When the last of these values expires, or null if one never does.
+ * @param {Sibling[]} siblings
+ */
+function lastExpiry(siblings) {
+  const times = siblings.map((one) => one.expires);
+  return times.includes(null) ? null : (times.sort().at(-1) ?? null);
 }
 
 /**
  * Calls `proceed` at once if nothing would be lost, and otherwise if the user agrees.
  * @param {Editor | null} editor
  * @param {() => void} proceed
+ * @param {boolean} [wouldLose] For an action that replaces only a part of the editor.
  */
-export function confirmDiscard(editor, proceed) {
-  if (!editor?.isTouched) {
+export function confirmDiscard(editor, proceed, wouldLose = hasChanges(editor)) {
+  if (!wouldLose) {
     proceed();
     return;
   }
@@ -88,21 +115,25 @@ export function drawEditor(editor, total, host) {
   /** @param {{ target: HTMLTextAreaElement }} event */
   const oninput = ({ target: { value: text } }) => {
     const value = parse(editor, text);
-    update({ text, value: value ?? editor.value, isValid: value !== null, isTouched: true });
+    update({ text, value: value ?? editor.value, isValid: value !== null, needsValue: false });
   };
   /** @param {{ target: HTMLInputElement }} event */
-  const onexpiry = ({ target }) => update({ expiry: target.value, isExpiryTouched: true, isTouched: true });
+  const onexpiry = ({ target }) => update({ expiry: target.value });
   /** @param {{ target: HTMLInputElement }} event */
   const onfile = async ({ target }) => {
     const file = target.files?.[0];
     if (file) {
-      update({ ...contents(new Uint8Array(await file.arrayBuffer())), isTouched: true });
+      const value = new Uint8Array(await file.arrayBuffer());
+      // Otherwise, choosing the same file after Cancel would not be a change.
+      target.value = '';
+      confirmDiscard(editor, () => update({ ...contents(value), needsValue: false }), isValueChanged(editor));
     }
   };
+  const canStore = () => editor.isValid && !editor.needsValue && !editor.isBusy;
   /** @param {SubmitEvent} event */
   const onsubmit = async (event) => {
     event.preventDefault();
-    if (!editor.isValid || editor.isBusy) {
+    if (!canStore()) {
       return;
     }
     update({ isBusy: true, problem: '' });
@@ -122,13 +153,14 @@ export function drawEditor(editor, total, host) {
   // The field that is on the page has its text already, which may be large.
   const isOpen = document.getElementById('value')?.dataset.key === String(editor.turn);
   const expiry = { name: 'ttl', value: editor.expiry, placeholder: '12h', readonly: editor.isBusy, oninput: onexpiry };
-  const submit = { type: 'submit', disabled: !editor.isValid || editor.isBusy };
+  const submit = { type: 'submit', disabled: !canStore() };
   return el(
     'form.card.editor',
     { onsubmit, 'aria-label': title },
     el('header', {}, el('h3', {}, title, el('small', {}, bytes(editor.value.length))), modes),
     el('textarea', { ...field, readonly: editor.isBusy, oninput }, isOpen ? '' : editor.text),
     !editor.isValid && note('danger', `This is not valid ${editor.mode}.`),
+    editor.needsValue && note('warning', 'The key no longer has the value that you were editing. Enter a value.'),
     editor.problem && note('danger', prose(editor.problem)),
     el(
       'div.fields',

@@ -215,8 +215,10 @@ export interface Editor {
   isValid: boolean;
   turn: number;
   expiry: string;
-  isExpiryTouched: boolean;
-  isTouched: boolean;
+  /** What the editor would hold without the user's changes. */
+  base: { value: Uint8Array; expiry: string };
+  /** Whether the key has lost the value that the editor showed, and the user has yet to enter another. */
+  needsValue: boolean;
   isBusy: boolean;
   problem: string;
 }
