@@ -50,6 +50,9 @@ use window::Window;
 /// How long a scan waits before it checks the layout again.
 const RING_PAUSE: Duration = Duration::from_millis(100);
 
+/// A page that the scan can do without gets only one of this many parts of the timeout, because its owner may be frozen.
+const OPTIONAL_PAGE_PARTS: u32 = 4;
+
 /// A stream of keys that ends after the first error.
 ///
 /// If corrupt records leave too few owners to read from, the scan fails with [`Error::Corrupt`] instead of silently
@@ -405,6 +408,7 @@ impl Plan {
         cursor: Bytes,
         limit: u32,
         with_dead: bool,
+        is_optional: bool,
     ) -> BoxFuture<'static, Result<ScanPage, ScanPageError>> {
         let ListingReader { bucket, only, layout, .. } = &self.reading;
         let question = Question {
@@ -416,7 +420,8 @@ impl Plan {
             prefix: self.prefix.clone(),
             with_groups: self.with_groups,
         };
-        let (budget, epoch) = (bucket.defaults().timeout, layout.epoch);
+        let parts = if is_optional { OPTIONAL_PAGE_PARTS } else { 1 };
+        let (budget, epoch) = (bucket.defaults().timeout / parts, layout.epoch);
         let shared = Arc::clone(&bucket.handle().shared);
         async move { shared.scan(node, epoch, question, budget).await }.boxed()
     }

@@ -148,7 +148,8 @@ impl PartitionListing {
         }
         for list in &mut self.lists {
             if list.needs_page() && list.request.is_none() && !self.avoided.contains(&list.node) {
-                let mut request = plan.ask(list.node, self.number, list.cursor.clone(), limit, self.with_dead);
+                let mut request =
+                    plan.ask(list.node, self.number, list.cursor.clone(), limit, self.with_dead, self.asks_all);
                 // The first poll hands it to the I/O thread.
                 list.request = Some(poll_once(&mut request).map_or(request, |reply| ready(reply).boxed()));
             }
@@ -215,10 +216,9 @@ impl PartitionListing {
             failure.with_gaps.clear();
             while let Some(node) = current.take().or_else(|| self.owners.next_needed()) {
                 list.node = node;
-                let request = list
-                    .request
-                    .take()
-                    .unwrap_or_else(|| plan.ask(node, self.number, list.cursor.clone(), limit, self.with_dead));
+                let request = list.request.take().unwrap_or_else(|| {
+                    plan.ask(node, self.number, list.cursor.clone(), limit, self.with_dead, self.asks_all)
+                });
                 let reply = request.await;
                 plan.note_reply(node, &reply);
                 if !reply.as_ref().is_ok_and(|page| page.unreadable == 0) && !self.avoided.contains(&node) {

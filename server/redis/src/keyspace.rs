@@ -5,6 +5,7 @@ use std::{cell::Cell, future::ready, pin::pin};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate::{Scan, Scanned, Segment};
+use tokio::{select, time::sleep};
 
 use crate::{
     BUFFER_BYTES_MAX, KEY_BYTES_MAX,
@@ -17,8 +18,8 @@ use crate::{
     state::Value,
 };
 
-/// `SCAN` reads one segment after another, so that its cursor advances even if it finds no key. The first of a page is
-/// small enough to end soon in any store, and the later ones grow. These are their numbers of leading bits.
+/// If `SCAN` finds no key in half of its time, it reads one segment after another, so that its cursor advances anyway.
+/// The first is small enough to end soon in any store, and the later ones grow. These are their numbers of leading bits.
 const FIRST_SEGMENT_BITS: u32 = 12;
 const LAST_SEGMENT_BITS: u32 = 4;
 
@@ -51,14 +52,21 @@ pub(crate) async fn scan(queues: &Queues, arguments: &[Bytes], deadline: Deadlin
     let (mut keys, mut left) = (Keys::new(queues), count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX));
     let reached = Cell::new(cursor);
     let page = async {
-        let mut bits = FIRST_SEGMENT_BITS;
-        loop {
+        let (mut bits, mut patience) = (0, pin!(sleep(deadline.left() / 2)));
+        'segments: loop {
             let mut scan = begin(queues, pattern)?;
             if kind.is_some() {
                 scan = scan.values();
             }
             let (mut scan, end) = rest_of_segment(scan, reached.get(), bits);
-            while let Some(scanned) = scan.try_next().await? {
+            while let Some(scanned) = select! {
+                biased;
+                next = scan.try_next() => next?,
+                () = &mut patience, if bits == 0 && reached.get() == cursor => {
+                    bits = FIRST_SEGMENT_BITS;
+                    continue 'segments;
+                }
+            } {
                 let position = position_of(&scanned);
                 // A page can't end between keys that have the same cursor value.
                 if (left <= 0 || deadline.left().is_zero()) && position != reached.get() {

@@ -56,6 +56,26 @@ def test_a_proxy_without_a_token_starts_and_is_ready_while_a_node_is_frozen(has_
             assert not is_ready(proxy)
 
 
+def test_a_small_database_is_scanned_in_time_while_a_node_is_frozen() -> None:
+    keys = [b"k%d" % number for number in range(10)]
+    with Cluster(3) as cluster:
+        create_buckets(cluster, "data")
+        with Proxy(cluster.endpoints, DATABASE, timeout="8s") as proxy, proxy.connect() as call:
+            for key in keys:
+                wait_until(lambda key=key: call("SET", key, 1) == "OK")
+            with cluster.nodes[1].frozen():
+                # The client must first notice which node to avoid for reads.
+                wait_until(lambda: call("EXISTS", *keys) == len(keys))
+                cursor, page = call("SCAN", 0)
+                assert (cursor, sorted(page), sorted(call("KEYS", "*")), call("DBSIZE")) == (
+                    b"0",
+                    keys,
+                    keys,
+                    len(keys),
+                )
+                assert (call("FLUSHDB"), call("DBSIZE")) == ("OK", 0)
+
+
 def test_after_sigterm_the_proxy_is_unready_but_serves_until_the_delay_or_a_second_signal(cluster: Cluster) -> None:
     with Proxy(cluster.endpoints, DATABASE, "--shutdown-delay=1h") as proxy:
         assert is_ready(proxy)
