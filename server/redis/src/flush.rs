@@ -27,6 +27,9 @@ use crate::{
 /// The allowance for the difference between the clocks of synchronized nodes.
 const SKEW_MS: u64 = 10;
 
+/// How many times a flush begins, if it keeps timing out. Its deletes are conditional, so repeating them is harmless.
+const PASSES_MAX: usize = 4;
+
 /// The flushes of all users that have begun and not ended, each with its bucket.
 #[derive(Clone, Default)]
 pub(crate) struct Flushes(watch::Sender<Vec<(String, Deadline)>>);
@@ -114,7 +117,20 @@ pub(crate) async fn flush(
 
 async fn delete_all(queues: &Rc<Queues>, began_ms: u64) -> Result<(), Reply> {
     let _turn = queues.flushing.lock().await;
-    let (mut scan, mut deletes, mut outcome) = (queues.bucket.scan(), FuturesUnordered::new(), Outcome::default());
+    let mut outcome = Outcome::default();
+    for _ in 0..PASSES_MAX {
+        outcome.failure = None;
+        delete_until_failure(queues, began_ms, &mut outcome).await;
+        let may_pass = |reply: &Reply| ["TRYAGAIN", "INDOUBT"].iter().any(|code| reply.message().starts_with(code));
+        if !outcome.failure.as_ref().is_some_and(may_pass) {
+            break;
+        }
+    }
+    outcome.check()
+}
+
+async fn delete_until_failure(queues: &Rc<Queues>, began_ms: u64, outcome: &mut Outcome) {
+    let (mut scan, mut deletes) = (queues.bucket.scan(), FuturesUnordered::new());
     while outcome.failure.is_none() {
         if deletes.len() >= KEYS_IN_FLIGHT {
             deletes.next().await.map(|result| outcome.add(result));
@@ -132,5 +148,4 @@ async fn delete_all(queues: &Rc<Queues>, began_ms: u64) -> Result<(), Reply> {
     while let Some(result) = deletes.next().await {
         outcome.add(result);
     }
-    outcome.check()
 }

@@ -86,6 +86,20 @@ def test_flushdb_spares_later_writes_even_after_its_deadline_and_if_it_is_resent
         assert (flusher("FLUSHDB", "ASYNC"), call("DBSIZE")) == ("OK", 0)
 
 
+def test_a_flush_goes_on_after_a_stall_of_its_proxy(slow_cluster: Cluster) -> None:
+    with (
+        Proxy(slow_cluster.endpoints, DATABASE, timeout="2s") as proxy,
+        Proxy(slow_cluster.endpoints, DATABASE) as witness,
+        proxy.connect() as flusher,
+        witness.connect() as call,
+    ):
+        flusher.socket.sendall(encode(["FLUSHDB", "ASYNC"]))
+        wait_until(lambda: call("EXISTS", *OLD[::30]) < len(OLD[::30]))
+        with proxy.frozen():
+            time.sleep(2.5)
+        assert (flusher.reply(), call("DBSIZE")) == ("OK", 0)
+
+
 def test_sigterm_waits_for_a_flush_or_reports_it(slow_cluster: Cluster) -> None:
     with Proxy(slow_cluster.endpoints, DATABASE, "--shutdown-delay=0s", timeout="2s") as proxy:
         with proxy.connect() as call:
