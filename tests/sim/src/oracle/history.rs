@@ -301,7 +301,9 @@ impl History {
         Exemption::FastClock.excuses(survivors.iter().any(|at| is_early(at) && !is_replaced(at)));
         let survivors: Vec<&Write> = survivors.iter().map(|at| &self.writes[*at]).collect();
         for write in missing.iter().map(|at| &self.writes[*at]).filter(|write| write.precedes(read)) {
-            if survivors.iter().any(|survivor| self.may_replace(survivor, write)) {
+            // A delete with a context keeps a winner that it has not read. `check_shown` covers those that it has.
+            let spares_winner = has_winner && write.value.is_none() && matches!(write.replaces, Replaces::Observed(_));
+            if spares_winner || survivors.iter().any(|survivor| self.may_replace(survivor, write)) {
                 continue;
             }
             let Some(exemption) = self.excuse_loss(write, &survivors).or_else(|| self.excuse_cycle(write, &survivors))
