@@ -133,9 +133,14 @@ fn a_full_node_is_offered_its_hints_now_and_then_until_it_has_space() {
     world.put_at(&owners[1..], [0], 0);
     world.set_full(owners[0], true);
     world.keep_hint(fallback, 0, (owners[1], owners[0]));
-    world.pass(60_000);
-    let failed = world.maintenance(fallback).status().hints.failed;
-    assert!(world.hints(fallback) == 1 && (5..40).contains(&failed), "it was offered {failed} times");
+    let mut ends = Vec::new();
+    for _ in 0..600 {
+        world.pass(100);
+        ends.extend(world.maintenance(fallback).status().hints.ended_at);
+    }
+    ends.dedup();
+    assert!(world.hints(fallback) == 1 && (5..40).contains(&ends.len()), "it was offered {} times", ends.len());
+    assert_eq!(world.maintenance(fallback).status().hints.failed, 1);
     world.set_full(owners[0], false);
     world.pass(10_000);
     assert_eq!((world.hints(fallback), world.differences()), (0, 0));
