@@ -79,7 +79,7 @@ impl Header {
 impl Candidate {
     /// Fails if the rows `above` this header look like a table that it is a row of. A single cell that has the key's name is
     /// weaker evidence of a header than two.
-    fn check_titles(&self, above: &[&Candidate], options: &Options) -> Result<(), Refusal> {
+    fn check_titles(&self, above: &[&Self], options: &Options) -> Result<(), Refusal> {
         let rows_min = if options.key_field.is_some() && options.value_field.is_none() { 1 } else { 2 };
         let is_full = |row: &Self| row.names.len() == self.names.len() && row.names.iter().all(|name| !name.is_empty());
         let has_no_gap = above.first().is_some_and(|first| self.line - first.line == above.len() as u64);
