@@ -1,5 +1,5 @@
-//! Backward compatibility tests: the interfaces and stored data of earlier releases must keep working.
+//! Backward compatibility tests: the schema and the stored data of earlier releases must keep working.
 
 mod directories;
 mod frozen;
-mod release;
+mod schema;

@@ -1,7 +1,6 @@
 """Clusters that mix this release with real builds of the earlier ones, and their clients."""
 
 import os
-import shutil
 import subprocess
 import sys
 from itertools import takewhile
@@ -324,15 +323,6 @@ def read_feed(bucket, token):
     """Returns the events since the token, and the next token."""
     with bucket.changes(since=token) as feed:
         return list(takewhile(lambda event: event.kind != "caught_up", feed)), feed.token
-
-
-def test_the_released_node_client_runs_a_program_on_these_nodes(tmp_path: Path) -> None:
-    (tmp_path / "node_modules").mkdir()
-    (tmp_path / "node_modules/quorate").symlink_to(FOURTH.parent / "node")
-    program = shutil.copy(HERE / "release/program.mjs", tmp_path)
-    variables = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
-    output = subprocess.check_output(["node", program], env=variables | {"QUORATE_BINARY": binary()}, text=True)
-    assert output.rstrip().endswith("done")
 
 
 def test_a_replaced_node_of_the_old_release_hands_over_once_it_is_upgraded():

@@ -12,7 +12,7 @@ const FILES: [&str; 5] = ["admin", "common", "kv", "node", "peer"];
 #[test]
 fn everything_of_the_released_schema_is_there_with_its_id_ordinal_and_type() {
     let today = items();
-    let released = repository::read("tests/compat/release/schema.txt");
+    let released = repository::read("tests/compat/schema.txt");
     let lines: Vec<&str> = released.lines().filter(|line| !line.starts_with('#')).collect();
     assert!(lines.len() > 500, "schema.txt has only {} items", lines.len());
     // The name at the end of a line is for people.
