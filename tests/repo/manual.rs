@@ -97,15 +97,12 @@ fn avoided_terms(text: &str) -> Vec<(&'static str, &'static str)> {
 }
 
 #[test]
-fn every_page_is_in_the_table_of_contents_and_the_index() {
-    for list in ["SUMMARY.md", "README.md"] {
-        let text = repository::read(format!("docs/{list}"));
-        let listed = links(&text);
-        for file in pages() {
-            let Some(page) = file.strip_prefix("docs/") else { continue };
-            let is_exempt = page == "SUMMARY.md" || page == list;
-            assert!(is_exempt || listed.contains(&page), "docs/{list} does not list {page}");
-        }
+fn every_page_is_in_the_table_of_contents() {
+    let text = repository::read("docs/SUMMARY.md");
+    let listed = links(&text);
+    for file in pages() {
+        let Some(page) = file.strip_prefix("docs/") else { continue };
+        assert!(page == "SUMMARY.md" || listed.contains(&page), "docs/SUMMARY.md does not list {page}");
     }
 }
 

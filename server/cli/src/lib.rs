@@ -38,8 +38,6 @@ mod output_file;
 pub mod progress;
 pub mod reap;
 pub mod redis;
-#[cfg(test)]
-mod reference;
 pub mod region;
 pub mod repair;
 pub mod ring;

@@ -59,6 +59,10 @@ def test_every_link_and_anchor_resolves(site: Path) -> None:
     assert not broken, "\n".join(broken)
 
 
+def test_a_mention_of_the_help_links_to_the_command_reference(site: Path) -> None:
+    assert "../reference/commands.html#quorate-kv-lock" in parsed(site / "guides/command-line.html").links
+
+
 def test_the_search_index_covers_every_page(site: Path) -> None:
     [index] = site.glob("searchindex*.js")
     text = index.read_text()
