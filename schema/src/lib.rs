@@ -2,20 +2,20 @@
 //! between the generated types and those of `dynamo`, the crate with the replication logic.
 
 macro_rules! generated {
-    ($name:ident, $path:literal) => {
+    ($name:ident) => {
         #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
-                        #[allow(clippy::wildcard_imports, clippy::use_self, clippy::unimplemented, clippy::todo)]
-                        #[rustfmt::skip]
-                        #[path = $path]
-        pub mod $name;
+        #[allow(clippy::wildcard_imports, clippy::use_self, clippy::unimplemented, clippy::todo)]
+        pub mod $name {
+            include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
+        }
     };
 }
 
-generated!(admin_capnp, "generated/admin_capnp.rs");
-generated!(common_capnp, "generated/common_capnp.rs");
-generated!(kv_capnp, "generated/kv_capnp.rs");
-generated!(node_capnp, "generated/node_capnp.rs");
-generated!(peer_capnp, "generated/peer_capnp.rs");
+generated!(admin_capnp);
+generated!(common_capnp);
+generated!(kv_capnp);
+generated!(node_capnp);
+generated!(peer_capnp);
 
 pub mod bucket_options;
 pub mod bucket_report;

@@ -1,25 +1,22 @@
 //! Lint tests for the repository's conventions, such as allowed dependencies, the maximum file length, that the
 //! README's commands exist, and that generated code is up to date. Nothing here runs the product.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{fs, path::Path, process::Command};
 
 use quorate_tests::repository;
 
 /// The allowed dependencies of each crate, apart from development dependencies. Any other is rejected, so that adding
 /// one is a deliberate decision made in this table.
 const MAY_DEPEND: &[(&str, &[&str])] = &[
-    ("dynamo", &["blake3", "bytes", "md5", "slab", "xxhash-rust"]),
-    ("schema", &["bytes", "capnp", "quorate-dynamo", "serde", "thiserror"]),
+    ("dynamo", &["blake3", "bytes", "md5", "slab", "thiserror", "xxhash-rust"]),
+    ("schema", &["bytes", "bytesize", "capnp", "quorate-dynamo", "serde", "thiserror"]),
     (
         "schema/wire",
         &[
             "capnp",
             "capnp-rpc",
             "futures-util",
+            "humantime",
             "socket2",
             "thiserror",
             "tokio",
@@ -110,7 +107,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     // A file format and its I/O: it knows nothing of what the records say.
     ("server/journal", &["rustix", "thiserror", "xxhash-rust"]),
     // Shared by the node and the tools that query it.
-    ("schema/reports", &["quorate-dynamo", "quorate-schema", "serde", "serde_json"]),
+    ("schema/reports", &["bytesize", "quorate-dynamo", "quorate-schema", "serde", "serde_json"]),
     // No runtime, sockets or storage engine, so that a simulator can run it.
     (
         "control",
@@ -124,6 +121,8 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "blake3",
             "bytes",
             "capnp",
+            "confique",
+            "encoding_rs",
             "futures-util",
             "getrandom",
             "if-addrs",
@@ -145,6 +144,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tokio",
             "toml",
             "tracing",
+            "tracing-appender",
             "tracing-subscriber",
             "xxhash-rust",
         ],
@@ -157,6 +157,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "bytes",
             "capnp",
             "chacha20poly1305",
+            "confique",
             "foca",
             "futures-util",
             "getrandom",
@@ -169,6 +170,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "quorate-wire",
             "rand",
             "rustix",
+            "serde",
             "slab",
             "tempfile",
             "thiserror",
@@ -462,36 +464,9 @@ fn links_between_documents_lead_somewhere() {
 }
 
 #[test]
-#[ignore = "long"]
-fn generated_code_is_what_the_compiler_generates() {
-    let compiler =
-        |name: &str| Command::new(name).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
-    if !compiler("capnp") || !compiler("capnpc-rust") {
-        // Neither is needed to build; `tests/run --all` installs both.
-        quorate_tests::skip("generated schema code not compared: no capnp with capnpc-rust on this machine");
-        return;
-    }
-    let fresh = tempfile::tempdir().expect("a temporary folder");
-    let status = Command::new(repository::root().join("schema/generate"))
-        .arg(fresh.path())
-        .status()
-        .expect("schema/generate runs");
-    assert!(status.success(), "schema/generate failed");
-    let mut compared = 0;
-    for entry in fs::read_dir(fresh.path()).expect("the folder lists") {
-        let entry = entry.expect("an entry");
-        let name = entry.file_name().into_string().expect("names are UTF-8");
-        let made = fs::read_to_string(entry.path()).expect("generated code is text");
-        let checked_in = repository::read(format!("schema/src/generated/{name}"));
-        assert!(without_header(&made) == without_header(&checked_in), "{name} is out of date: run schema/generate");
-        compared += 1;
-    }
-    assert_eq!(compared, 5, "five schema files are generated");
-}
-
-/// Generated code without the lines at its head that name the compiler's version.
-fn without_header(code: &str) -> String {
-    code.lines().skip_while(|line| line.starts_with("//")).collect::<Vec<_>>().join("\n")
+fn the_compiled_schemas_are_up_to_date() {
+    let output = Command::new(repository::root().join("schema/generate")).arg("--check").output().expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Evaluated only where the switches are constants, so this does not compile if anything that is built together with

@@ -1,16 +1,12 @@
 //! Tests the memory cost of connections. This is a separate binary with one test, because it measures the whole
 //! process.
 
-#[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
-#[allow(clippy::wildcard_imports, clippy::use_self, clippy::unimplemented, clippy::todo)]
-#[rustfmt::skip]
-#[path = "generated/echo_capnp.rs"]
-mod echo_capnp;
 #[path = "echo/service.rs"]
 mod service;
 
 use std::time::Duration;
 
+use quorate_echo::echo_capnp;
 use service::{EchoServer, MIB, admitted, echo, on_one_thread};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

@@ -1,10 +1,5 @@
 //! Integration tests for the RPC transport over real sockets, with both well-behaved and malicious peers.
 
-#[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
-#[allow(clippy::wildcard_imports, clippy::use_self, clippy::unimplemented, clippy::todo)]
-#[rustfmt::skip]
-#[path = "generated/echo_capnp.rs"]
-mod echo_capnp;
 #[path = "echo/service.rs"]
 mod service;
 
@@ -18,3 +13,5 @@ mod direct;
 mod frames;
 #[path = "wire/hostile.rs"]
 mod hostile;
+
+use quorate_echo::echo_capnp;

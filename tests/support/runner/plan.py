@@ -182,7 +182,6 @@ class Plan:
         yield replace(self._cargo(build), environment=WRAPPER)
         yield from self._sdks("tools", "--tools")
         if self._is_all:
-            yield Job("build: capnpc-rust", ["schema/install-plugin", self._target / "tools"], format=Format.STEP)
             releases: list[str | Path] = ["tests/compat/build-releases", self._target / "releases"]
             yield Job("build: earlier releases", releases, format=Format.STEP)
 

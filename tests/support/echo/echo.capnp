@@ -1,6 +1,5 @@
 @0xd1e7a5c0b3f49268;
-# A minimal interface to exercise the transport in tests and in the benchmark. To regenerate, in this folder:
-#   capnp compile -orust:../generated echo.capnp
+# A minimal interface to exercise the transport in tests. After a change, run schema/generate.
 
 interface Echo @0x9ad14e50c3f7b821 {
   echo @0 (data :Data) -> (data :Data);
