@@ -53,7 +53,8 @@ needs_node = pytest.mark.skipif(not shutil.which("node"), reason="Node is not in
 
 def write_examples(folder, language, suffix, prelude, narrowing):
     """Writes one file per example, in which each line has the same number as in the cookbook."""
-    text = (ROOT / "docs/guides/cookbook.md").read_text()
+    # The recipes for several keys define functions without annotations.
+    text, _ = (ROOT / "docs/guides/cookbook.md").read_text().split("## Recipes for several keys")
     blocks = list(re.finditer(rf"^```{language}\b.*?\n(.*?)^```$", text, re.MULTILINE | re.DOTALL))
     assert blocks
     for block in blocks:

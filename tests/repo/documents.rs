@@ -140,14 +140,21 @@ fn runtime() -> tokio::runtime::Runtime {
 /// The first section on the page of each client.
 const FIRST_STEPS: &str = "First steps";
 
+const COOKBOOK: &str = "docs/guides/cookbook.md";
+
+/// From this heading on, the cookbook shows only Python and Node.
+const SEVERAL_KEYS: &str = "## Recipes for several keys";
+
 #[test]
 fn sections_show_the_same_in_every_language() {
+    let cookbook = repository::read(COOKBOOK);
+    let several_keys = cookbook.lines().position(|line| line == SEVERAL_KEYS).expect("the cookbook has the heading");
     let mut sections: BTreeMap<(String, String), BTreeMap<String, Vec<String>>> = BTreeMap::new();
     for block in all_blocks().into_iter().filter(|block| LANGUAGES.contains(&block.language.as_str())) {
         // The cookbook has all languages in each section; the clients' pages have one language each and the same first
         // section.
         let page = match block.page.as_str() {
-            "docs/guides/cookbook.md" => block.page.clone(),
+            COOKBOOK if block.line < several_keys => block.page.clone(),
             page if page.starts_with("sdk-") && block.section == FIRST_STEPS => "the clients' pages".to_owned(),
             _ => continue,
         };

@@ -21,7 +21,7 @@ KEYS = 300
 
 
 def runbook(folder, mistake):
-    page = (ROOT / "docs/guides/undoing-a-delete.md").read_text()
+    page = (ROOT / "docs/guides/backups.md").read_text().split("## Undoing a delete")[1]
     commands = re.findall(r"^quorate (backup restore .*)", page, re.MULTILINE)
     return [it.replace("/mnt/backups/shop", str(folder)).replace("14:02", str(mistake)) for it in commands]
 

@@ -9,7 +9,7 @@ from cluster import Cluster
 
 import quorate
 
-PAGE = Path(__file__).parents[3] / "docs/guides/recipes.md"
+PAGE = Path(__file__).parents[3] / "docs/guides/cookbook.md"
 
 
 class Interrupted:

@@ -11,7 +11,6 @@ pub const RUNNABLE: &[&str] = &[
     "sdk-node/README.md",
     "docs/guides/cookbook.md",
     "docs/guides/data-types.md",
-    "docs/guides/recipes.md",
     "docs/guides/testing.md",
 ];
 

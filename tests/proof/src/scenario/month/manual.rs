@@ -8,7 +8,7 @@ const PAGES: [&str; 4] = [
     "docs/guides/deploying.md",
     "docs/guides/ring-changes.md",
     "docs/guides/node-recovery.md",
-    "docs/guides/monitoring.md",
+    "docs/guides/troubleshooting.md",
 ];
 
 #[derive(Debug)]
