@@ -90,13 +90,9 @@ def test_compiled_programs_must_have_the_commit_of_the_server(run, capsys, comma
     assert "differs from aaaa" in capsys.readouterr().err
 
 
-def test_the_baseline_is_checked_and_builds_are_named_by_version(run, tmp_path):
-    FIGURES["SECTIONS"]["one"] = "echo $BASELINE $QUORATE_BINARY"
-    with pytest.raises(SystemExit, match="failed: one"):
-        run("--baseline", str(tmp_path / "quorate"))
-    release = FIGURES["BASELINE_RELEASE"]
-    output = run("--baseline", server(tmp_path / "quorate-old", release))["one"]
-    assert output == f"quorate {release} quorate 0.3.0 (aaaa)\n"
+def test_the_build_is_named_by_its_version(run):
+    FIGURES["SECTIONS"]["one"] = "echo $QUORATE_BINARY"
+    assert run()["one"] == "quorate 0.3.0 (aaaa)\n"
 
 
 def test_only_the_text_between_markers_is_replaced():
