@@ -28,10 +28,10 @@ interface Kv @0xd0a5736ef8b1942c {
   status @6 (request :StatusRequest) -> (reply :StatusReply);
   # The status of this node, for people and monitoring.
   changes @7 (request :ChangesRequest) -> (reply :ChangesReply);
-  # What this node has stored lately, or will store in a moment. docs/concepts/protocol.md says how a client makes a watch of it
+  # What this node has stored lately, or will store in a moment. docs/design/watches.md says how a client makes a watch of it
   # ("Watching").
   list @8 (request :ListRequest) -> (reply :ListReply);
-  # The sort keys that one owner stores of a group, in order. docs/concepts/protocol.md says how a client merges the
+  # The sort keys that one owner stores of a group, in order. docs/design/groups.md says how a client merges the
   # replies of several owners ("Listing a group"). Since cluster version 3.
   feed @9 (request :FeedRequest) -> (reply :FeedReply);
   # The keys that have changed on this node, from its durable log. Since cluster version 4.
@@ -63,7 +63,7 @@ struct Put @0x93cd47a1e6085bf2 {
   # ... and a counter. A put with a repeated id is recognised as a retry of the same write. If both are 0, retries are
   # not recognised. In a strong bucket, an id whose upper 16 bits of `opClient` are set and whose `opSequence` is at
   # least 2^56 is a lane and a stamp, and the write is applied at most once however late a retry comes
-  # (docs/concepts/protocol.md, "Retries in strong buckets").
+  # (docs/design/strong-buckets.md, "Exactly-once writes").
   seenClock @8 :UInt64;
   # The highest `Sibling.clock` that this client has seen, so that its next write gets a later one; 0 for none.
   valueHashHigh @9 :UInt64;
@@ -84,7 +84,7 @@ struct Put @0x93cd47a1e6085bf2 {
 }
 
 struct Attempt @0xe7b2c94a1d58f036 {
-  # Keeps a delayed attempt of a write from undoing later writes (docs/concepts/protocol.md, "Late attempts").
+  # Keeps a delayed attempt of a write from undoing later writes (docs/design/writes.md, "Late attempts").
   # Except in a touch, it needs an operation id. Nodes before 0.3.0 ignore it. In strong buckets, only a node that
   # forwards a write sets it, and the limit is then the deadline.
   limit @0 :UInt64;

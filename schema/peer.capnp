@@ -3,7 +3,7 @@
 # applications; a node gives this capability only to peers.
 #
 # Every operation carries the sender's view of the partition. The replica compares it with its own, for writes inside
-# their transaction, and refuses with `stale` if the sender's is older (docs/concepts/protocol.md, "Fences").
+# their transaction, and refuses with `stale` if the sender's is older (docs/design/membership.md).
 
 using Common = import "common.capnp";
 
@@ -103,7 +103,7 @@ struct MoveRange @0xa07bd25c94e8f613 {
 struct Standing @0xbb5e830f7ad2c196 {
   view @0 :View;
   full @1 :UInt64;
-  # The newest configuration for which the replica is complete (docs/concepts/protocol.md, "Rebalancing"); 0 for none.
+  # The newest configuration for which the replica is complete (docs/design/membership.md, "Rebalancing"); 0 for none.
   isMoved @2 :Bool;
   # The replica has handed the partition over and deleted it.
   records @3 :UInt64;

@@ -1,5 +1,5 @@
 //! Asynchronous replication between *regions*, which are separate rings, like Cassandra datacenters
-//! (`docs/concepts/protocol.md`, "Regions").
+//! (`docs/design/regions.md`).
 //!
 //! Every node runs one [`Replicator`]. It streams the writes that the node coordinates to the other regions, and runs
 //! anti-entropy with them for the partitions of which it is the first live owner. It also serves as a *gateway*: it

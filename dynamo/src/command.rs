@@ -1,5 +1,5 @@
 //! Commands: one attempt of a client operation, as a node executes it. Also the caller's retry logic, which keeps a
-//! delayed attempt from undoing later writes (`docs/concepts/protocol.md`, "Late attempts").
+//! delayed attempt from undoing later writes (`docs/design/writes.md`, "Late attempts").
 //!
 //! Each attempt of a write has a *limit*: the highest clock (write timestamp) that its version may get. A retry raises
 //! the record's *write fence*, the lower bound for new clocks, above the limits of its earlier attempts, so replicas

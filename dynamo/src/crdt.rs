@@ -1,5 +1,5 @@
 //! Counters, sets and maps, implemented as one state-based CRDT that is stored as an ordinary value
-//! (`docs/concepts/protocol.md`, "Counters, sets and maps"). The Dynamo paper leaves such merging to applications.
+//! (`docs/design/data-types.md`). The Dynamo paper leaves such merging to applications.
 //!
 //! A [`State`] consists of a version vector and entries, each tagged with a *dot* (a writer ID and a counter). A merge
 //! (*join*) keeps an entry if both sides have it, or if the other side's vector does not cover it. This is the same

@@ -1,5 +1,5 @@
 //! The policy for hedged reads (speculative retry): when clients and coordinators send an extra request because a node
-//! is slow, and how often (`docs/concepts/protocol.md`, "Silent nodes"). A node is *silent* while its response is
+//! is slow, and how often (`docs/design/requests.md`, "Silent nodes"). A node is *silent* while its response is
 //! overdue.
 //!
 //! When all nodes are slow because all are overloaded, hedges would make them slower still. So hedges have a budget,

@@ -107,7 +107,7 @@ impl PartitionStatus {
     }
 }
 
-/// A request about a partition that moves (`docs/concepts/protocol.md`, "Rebalancing").
+/// A request about a partition that moves (`docs/design/membership.md`, "Rebalancing").
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveRequest {
     pub view: View,

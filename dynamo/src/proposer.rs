@@ -1,5 +1,5 @@
 //! The Paxos proposer for ring changes. It proposes the next layout to the acceptors of the current one, until either
-//! that layout or one that they had already accepted is decided (`docs/concepts/protocol.md`, "Changing the ring").
+//! that layout or one that they had already accepted is decided (`docs/design/membership.md`).
 //!
 //! Any node may run it, and several may do so at once: one wins, and the others complete the winner's proposal and
 //! report the conflict. It has no durable state. Proposing the same layout again is safe however the first attempt

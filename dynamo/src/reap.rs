@@ -1,5 +1,5 @@
 //! Tombstone garbage collection (*reaping*): purges deleted and expired records without ever letting a deleted value
-//! reappear (`docs/concepts/protocol.md`, "Tombstones").
+//! reappear (`docs/design/reaping.md`).
 //!
 //! Waiting out a grace period is not enough: a dead record may be purged only once no older copy of its key can reach
 //! an owner. An [`Audit`] is a cluster-wide protocol that proves this without relying on clocks or bounded delays. Its

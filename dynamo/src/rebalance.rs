@@ -1,5 +1,5 @@
 //! Rebalancing: moves a partition to new owners while it serves requests (paper, sections 4.8 and 4.9). This file
-//! chooses a node's next step for a partition, and the submodules execute the steps (`docs/concepts/protocol.md`,
+//! chooses a node's next step for a partition, and the submodules execute the steps (`docs/design/membership.md`,
 //! "Rebalancing").
 //!
 //! A *configuration* is a partition's set of owners. During a move, both the old and the new one are active. A new

@@ -1,6 +1,6 @@
 //! Watches, which stream every write to a client. Each node keeps an in-memory log of its recent writes ([`log`]), and
-//! the client merges the logs of all nodes into one ordered stream ([`Merger`]). `docs/concepts/protocol.md`,
-//! "Watching", explains the rules. The Dynamo paper has no counterpart.
+//! the client merges the logs of all nodes into one ordered stream ([`Merger`]). `docs/design/watches.md`
+//! explains the rules. The Dynamo paper has no counterpart.
 
 mod announcement;
 mod cursor;

@@ -1,6 +1,6 @@
 //! The maintenance thread of a node, which does background repair. It executes what [`dynamo::maintenance`] schedules
 //! (hinted handoff, anti-entropy, rebalancing, and rebuilding corrupt records), runs the scrub, and follows ring
-//! changes. See "Sync" and "Rebalancing" in `docs/concepts/protocol.md`.
+//! changes. See `docs/design/repair.md` and `docs/design/membership.md`.
 //!
 //! It has its own runtime, its own connections to the other nodes and its own queues to the store, so a client's
 //! request never queues behind its work. It slows down when client latency rises ([`throttle`]). Workers reach it only

@@ -1,4 +1,4 @@
-//! Updates a node's partition metadata to match new layouts (`docs/concepts/protocol.md`, "Rebalancing"). Each stored
+//! Updates a node's partition metadata to match new layouts (`docs/design/membership.md`, "Rebalancing"). Each stored
 //! partition has a metadata *row*, which includes its *view*: the range of its configurations (sets of owners) that are
 //! active.
 //!

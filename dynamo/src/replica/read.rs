@@ -1,5 +1,5 @@
 //! Serves reads on a replica. It also has the check, shared by reads and writes, that rejects a request whose *view*
-//! (the sets of owners that it assumes) is outdated (`docs/concepts/protocol.md`, "View fences").
+//! (the sets of owners that it assumes) is outdated (`docs/design/membership.md`, "Views and configurations").
 
 use bytes::Bytes;
 

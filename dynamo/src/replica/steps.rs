@@ -1,4 +1,4 @@
-//! Applies the steps of a partition move to one replica (`docs/concepts/protocol.md`, "Rebalancing"). Each step updates
+//! Applies the steps of a partition move to one replica (`docs/design/membership.md`, "Rebalancing"). Each step updates
 //! the partition's metadata row, and is durable before other nodes may rely on it. The row's fields only advance, so
 //! every step is idempotent.
 

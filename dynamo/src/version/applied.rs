@@ -1,5 +1,5 @@
 //! The table with which a strong key (a *register*) deduplicates retries, so that no write is applied twice
-//! (`docs/concepts/protocol.md`, "Retries in strong buckets").
+//! (`docs/design/strong-buckets.md`, "Exactly-once writes").
 //!
 //! A write is identified by a *lane* and a *stamp* ([`OpId::stamped`]). A lane is a sequence of one client's writes,
 //! with at most one in flight per key, and the stamp is a timestamp that increases within it. The register keeps the

@@ -1,4 +1,4 @@
-//! Tests for a replica whose partitions move (`docs/concepts/protocol.md`, "Rebalancing"). A property test runs random
+//! Tests for a replica whose partitions move (`docs/design/membership.md`, "Rebalancing"). A property test runs random
 //! ownership changes, partition deletions, splits and aborted transactions against a reference model. The other tests
 //! cover one rule each.
 

@@ -1,5 +1,5 @@
 //! Client-side congestion control, which maintains throughput when the offered load exceeds the nodes' capacity
-//! (`docs/concepts/protocol.md`, "Overload").
+//! (`docs/design/requests.md`, "Overload").
 //!
 //! Work that nodes spend on attempts that time out is wasted. So excess operations wait in the client instead, behind a
 //! congestion window for each send queue, and those that have waited too long fail without being sent.

@@ -1,5 +1,5 @@
 //! Routes operations around a *silent* node: one whose response is overdue, but that is not yet considered down
-//! (`docs/concepts/protocol.md`, "Silent nodes").
+//! (`docs/design/requests.md`, "Silent nodes").
 //!
 //! Reads are hedged, like Cassandra's speculative retry: another attempt is sent, and a reply to the earlier one is
 //! still accepted. Writes are never hedged. Those already sent time out early, and are retried as usual.

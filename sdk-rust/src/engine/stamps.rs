@@ -1,5 +1,5 @@
 //! Generates the IDs by which nodes recognize retried writes in strong (linearizable) buckets
-//! (`docs/concepts/protocol.md`, "Retries in strong buckets").
+//! (`docs/design/strong-buckets.md`, "Exactly-once writes").
 //!
 //! An ID has two parts. The *lane* is a sequence of this client's writes, with at most one in flight per key. The
 //! *stamp* is a timestamp that identifies the write within its lane, taken from the client's estimate of the cluster's

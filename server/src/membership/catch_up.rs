@@ -3,7 +3,7 @@
 //! missing layouts are fetched and the view is stored durably before the request is answered.
 //!
 //! This is rare: it happens once for each partition that moves, at the first request under the new view. See "Views and
-//! configurations" and "Rebalancing" in `docs/concepts/protocol.md`.
+//! configurations" and "Rebalancing" in `docs/design/membership.md`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Assigns operation ids and applies the retry rules for writes that originate on this node, where no client library
-//! does so (`docs/concepts/protocol.md`, "Retries in strong buckets"). A write that may have been applied keeps its id,
+//! does so (`docs/design/strong-buckets.md`, "Exactly-once writes"). A write that may have been applied keeps its id,
 //! so that a retry can't apply it twice.
 //!
 //! Updates of counters, sets and maps are the exception. Their retries are recognized only within a *lane*, a sequence

@@ -67,16 +67,16 @@ exemptions! {
         manual: "A write that failed with `maybe_applied` can take effect later, and repeating it is a new write.";
     ReleasedClient: Inherent,
         reason: "Its attempts carry no limit, so one that the key has forgotten looks like a new write.",
-        manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
+        manual: "A late attempt without a time limit can restore an old value and replace later writes.";
     ReleasedRetriesCancel: Choice,
         reason: "Without limits, clocks do not tell such a pair from duplicates that the sibling has overwritten.",
         manual: "Concurrent retried writes that replace each other can all be lost.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",
-        manual: "A write in doubt, or one from an older client, counts as new if it arrives after its key was reaped.";
+        manual: "A write in doubt, or one without a time limit, counts as new if it arrives after its key was reaped.";
     UnstampedStrongWrite: Inherent,
         reason: "Without a stamp, a forgotten write looks like a new one. Runs with such clients do not reap.",
-        manual: "A delayed duplicate from a 0.1.0 client can be applied again.";
+        manual: "A delayed duplicate of a strong write without a stamp can be applied again.";
 
     UpdateForgotten: Inherent,
         reason: "A state of bounded size cannot remember every operation, and must accept updates during a partition.",

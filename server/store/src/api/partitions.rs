@@ -1,7 +1,7 @@
 //! Manages the store's per-partition metadata. Each partition has a metadata *row* with its record counts, its
 //! rebalancing progress and its *view*: which replica sets are active for it (normally one, and both the old and the
 //! new while it moves). This module updates the rows when the ring's layout changes, and serves the reads of a
-//! rebalance (`docs/concepts/protocol.md`, "Rebalancing").
+//! rebalance (`docs/design/membership.md`, "Rebalancing").
 
 use std::sync::{Arc, mpsc};
 

@@ -1,5 +1,5 @@
 //! The on-disk format of a shard's local indexes. An index covers one *scope*: a large group, a small bucket
-//! (`docs/design/data-types.md`), or a cache bucket that is mostly tombstones (`docs/design/caches.md`). Indexes are
+//! (`docs/design/groups.md`), or a cache bucket that is mostly tombstones (`docs/design/caches.md`). Indexes are
 //! derived from the records, so they are stored in the `trees` table, which is discarded when a damaged shard is
 //! salvaged. Their keys sort after the Merkle tree nodes:
 //!

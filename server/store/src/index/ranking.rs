@@ -1,5 +1,5 @@
 //! Rankings: in-memory indexes that order the items of a group by score, like Redis sorted sets
-//! (`docs/design/data-types.md`). A shard's writer builds one when it is first read, and updates it before
+//! (`docs/design/groups.md`). A shard's writer builds one when it is first read, and updates it before
 //! acknowledging a write. The least recently read ones are evicted.
 
 use std::{
