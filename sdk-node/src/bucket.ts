@@ -182,12 +182,12 @@ export abstract class Keyspace<T = Buffer> {
    * Makes a key expire `ttlMs` from now, or never for `null`. Returns `false` if it has no value.
    *
    * Extending or removing a TTL is a `touch`. Setting or shortening one is a write, which is atomic in a
-   * strong bucket and merges for a counter, set or map. For other values, it needs cluster version 4, and a
+   * strong bucket and merges for a counter, set or map. For other values, a
    * concurrent put or delete wins.
    */
   expire(key: Key, ttlMs: number | null, options?: CallOptions): Promise<boolean> {
     const read = (): [Key, number] => [textOf('key', key), ttlMs === null ? 0 : requiredMilliseconds('ttlMs', ttlMs)];
-    return ask(this, Opcode.Expire, names.EXPIRE_OPTIONS, options, readExists, read);
+    return ask(this, Opcode.Expire, names.CALL_OPTIONS, options, readExists, read);
   }
 
   /**
@@ -212,7 +212,7 @@ export abstract class Keyspace<T = Buffer> {
     let asked: Key[] = [];
     const read = (): Key[] => (asked = itemsOf('keys', keys, (key) => kept(textOf('key', key))));
     const readFoundMany = many(options, (reply, kind, _bridge, at) => this.#found(reply, kind, asked[at]!));
-    return ask(this, Opcode.GetMany, names.GET_MANY_OPTIONS, options, readFoundMany, () => [read()]);
+    return ask(this, Opcode.GetMany, names.BATCH_OPTIONS, options, readFoundMany, () => [read()]);
   }
 
   /**
@@ -248,10 +248,12 @@ export abstract class Keyspace<T = Buffer> {
       itemsOf('keys', keys, (entry) => {
         const isKey = typeof entry === 'string' || types.isUint8Array(entry);
         const { key, context } = deleteOf(isKey ? entry : entry?.key, isKey ? undefined : entry);
-        names.DELETE_ENTRY.check(isKey ? undefined : entry);
+        if (!isKey) {
+          names.checkDeleteEntry(entry);
+        }
         return { key: kept(key), context };
       });
-    return ask(this, Opcode.DeleteMany, names.DELETE_MANY_OPTIONS, options, many(options, readStored), () => [read()]);
+    return ask(this, Opcode.DeleteMany, names.BATCH_OPTIONS, options, many(options, readStored), () => [read()]);
   }
 
   /**

@@ -31,7 +31,7 @@ import type {
 import type { ScanPosition } from './page.js';
 import { readValues } from './reply.js';
 import { settingsOf } from './request.js';
-import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, EMPTY_BUCKET_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
+import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
 import type { Watch } from './watch.js';
@@ -169,15 +169,6 @@ export class Client extends Bucket {
     return new Bucket(this.bridge, name, options);
   }
 
-  /** @internal */
-  protected override scopeWith(...[known, options]: Parameters<Bucket['scopeWith']>): ReturnType<Bucket['scopeWith']> {
-    // Release 0.3.0 promises this refusal.
-    if (options?.ttlMs) {
-      throw new TypeError("ttlMs: unsupported option on a client's own handles; create the handle from client.bucket(name)");
-    }
-    return super.scopeWith(known, options);
-  }
-
   /**
    * Creates a bucket unless it exists, and returns a handle. Any number of clients may call this concurrently, at every
    * start.
@@ -226,13 +217,13 @@ export class Client extends Bucket {
    * written meanwhile may remain.
    */
   async emptyBucket(name: string, options?: WaitOptions): Promise<number> {
-    const [keys] = await this.#manage(Opcode.EmptyBucket, name, options, EMPTY_BUCKET_OPTIONS);
+    const [keys] = await this.#manage(Opcode.EmptyBucket, name, options);
     return Number(String(keys));
   }
 
   /** Empties a bucket and resets its properties and storage options. A strong bucket stays strong. Needs the `owner` permission. */
   async dropBucket(name: string, options?: WaitOptions): Promise<void> {
-    await this.#manage(Opcode.DropBucket, name, options, EMPTY_BUCKET_OPTIONS);
+    await this.#manage(Opcode.DropBucket, name, options);
   }
 
   /** Iterates over the keys of all buckets and the items of their groups, in no particular order. */
@@ -310,8 +301,8 @@ export class Client extends Bucket {
     return this.#events.listenerCount(event);
   }
 
-  #manage(opcode: Management, name: string, options: WaitOptions | undefined, known = WAIT_OPTIONS): Promise<Buffer[]> {
-    known.check(options);
+  #manage(opcode: Management, name: string, options: WaitOptions | undefined): Promise<Buffer[]> {
+    WAIT_OPTIONS.check(options);
     const { defaults } = new Bucket(this.bridge, name, { timeoutMs: options?.timeoutMs });
     return this.bridge.ask(opcode, settingsOf(defaults, undefined), [], readValues, options?.signal);
   }

@@ -14,7 +14,7 @@ import { integer, itemCount, milliseconds, wellFormed, wrongType } from './optio
 import type { EditOptions, IdempotencyOptions, Key, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
 import { type Edit, itemsOf, kept, textOf } from './request.js';
-import { CLEAR_OPTIONS, EDIT_OPTIONS, MAP_CHANGES, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
+import { CALL_OPTIONS, EDIT_OPTIONS, MAP_CHANGES, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
 /** Options for reading a counter or a map. */
 export interface ViewOptions extends ReadOptions, JsonOptions {}
@@ -187,7 +187,7 @@ export class TypedKey {
   }
 
   clear(options: WriteOptions | undefined): Promise<Stored> {
-    return this.#edit(CLEAR_OPTIONS, options, () => [[[Change.Clear]], 0]);
+    return this.#edit(CALL_OPTIONS, options, () => [[[Change.Clear]], 0]);
   }
 
   view<U>(options: ViewOptions | undefined, convert: (texts: Buffer[]) => U): Promise<U> {

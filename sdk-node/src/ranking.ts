@@ -14,7 +14,6 @@ import { type Reply, readCount, readValues } from './reply.js';
 import {
   CALL_OPTIONS,
   CHANGE_OPTIONS,
-  CLEAR_OPTIONS,
   GROUP_OPTIONS,
   TOP_OPTIONS,
   VIEW_OPTIONS,
@@ -82,7 +81,7 @@ export class Ranking {
   /** Removes a member. Concurrent changes survive. */
   remove(member: string, options?: WriteOptions): Promise<Stored> {
     const wanted = (): [string] => [wellFormed('member', member)];
-    return ask(this.#group, Opcode.RankingRemove, CLEAR_OPTIONS, options, readStored, wanted);
+    return ask(this.#group, Opcode.RankingRemove, CALL_OPTIONS, options, readStored, wanted);
   }
 
   /** Reads a member's score, or `null` if it is not a member. */

@@ -31,11 +31,11 @@ function wrong(value: unknown): never {
   return value as never;
 }
 
-it('an option is refused if ignoring it would change the result', async () => {
+it('an unknown option is refused', async () => {
   const expiry = { ttl: 60, ttl_ms: 60, ttlSeconds: 60, EX: 60, expiresIn: 60 };
   const context = Context.EMPTY;
   const cases: Array<[(options: never) => unknown, object]> = [
-    [(options) => db.get('refused', options), { consistency: 'all' }],
+    [(options) => db.get('refused', options), { consistency: 'all', requestId: 7, nx: false, ttlMs: 60 }],
     [(options) => db.put('refused', 'a', options), { ...expiry, ifAbsent: true, ctx: context }],
     [(options) => db.putMany([['refused', 'a']], options), { ...expiry, context }],
     [
@@ -93,22 +93,11 @@ it('a delete refuses arguments that name a part of what it deletes', async () =>
   assert.equal(await db.emptyBucket('parts', { timeoutMs: 60_000 }), 3);
 });
 
-it('other unknown options cause one warning each, for at most 100 names', async () => {
-  const warned: string[] = [];
-  const { emitWarning } = process;
-  process.emitWarning = (message: string | Error): void => void warned.push(String(message).replace(/:.*/, ''));
-  try {
-    const shared = { ttlMs: 3_600_000, ttl: 3600, requestId: 7, nx: false, unset: undefined };
-    await db.bucket('tolerant', shared).put('a', 'a', shared);
-    await db.get('a', wrong(shared));
-    await db.putMany([wrong({ key: 'b', value: 'b', createdAt: new Date(), owner: 'ann' })]);
-    await (await cluster.client(wrong({ ...PATIENT, tls: false }))).close();
-    assert.deepEqual(warned, ['ttl', 'requestId', 'nx', 'ttlMs', 'tls']);
-    db.bucket('b', Object.fromEntries(Array.from({ length: 101 }, (_, at) => [`name${at}`, 1])));
-    assert.equal(warned.length, 100);
-  } finally {
-    process.emitWarning = emitWarning;
-  }
+it('an unknown option without a value is ignored, and the items of a list can be deleted', async () => {
+  const group = db.group('tolerant');
+  await group.put('a', 'a', wrong({ unset: undefined, empty: null }));
+  await group.deleteMany((await group.list({ values: true, level: 'all' })).items);
+  assert.equal(await group.count(), 0);
 });
 
 it('a scan honours a prefix', async () => {
@@ -160,10 +149,10 @@ it('trim and clear delete nothing if an argument is wrong', async () => {
   assert.deepEqual(await ranking.top(10, { bigint: true }), [['tea', 1n]]);
 });
 
-it('handles refuse a TTL instead of ignoring it', () => {
-  for (const handle of [db.counter, db.set, db.map, db.group, db.ranking]) {
-    assert.throws(() => Reflect.apply(handle, db, ['key', { ttlMs: 60 }]), TypeError);
-  }
+it("the client's own handles take a TTL, and a set refuses one", async () => {
+  await db.counter('own', { ttlMs: 3_600_000 }).add();
+  assert.ok((await db.get('own'))?.expiresAt);
+  assert.throws(() => Reflect.apply(db.set, db, ['key', { ttlMs: 60 }]), TypeError);
 });
 
 it('counters, maps and groups apply their options over those of their bucket', async () => {
