@@ -133,6 +133,26 @@ def test_a_dataclass_comes_back_with_the_types_of_its_annotations() -> None:
             codec.decode(json.dumps({**json.loads(encoded), name: value}).encode())
 
 
+@pytest.mark.parametrize(
+    ("hint", "value", "stored"),
+    [
+        (Product | Offer, Offer(1, date(2025, 3, 5)), '{"price":1,"until":"2025-03-05"}'),
+        (date | datetime, datetime(2025, 3, 5, tzinfo=UTC), '"2025-03-05T00:00:00+00:00"'),
+        (timedelta, timedelta(hours=1), "3600.0"),
+        (dict[tuple[int, int], bytes], {(1, 2): b"\xff"}, '{"[1,2]":"/w=="}'),
+        (dict[bool, Size], {True: Size.SMALL}, '{"true":"s"}'),
+        (frozenset[int], frozenset({9, 10}), "[10,9]"),
+    ],
+)
+def test_the_stored_form_of_a_dataclass_never_changes(hint: Any, value: object, stored: str) -> None:
+    """Stored values must stay readable, and `compare_and_set` compares their bytes."""
+    kind: Any = make_dataclass("Holder", [("held", hint)])
+    codec = codecs.model(kind)
+    data = f'{{"held":{stored}}}'
+    assert codec.decode(data.encode()) == kind(value)
+    assert codec.encode(kind(value)) == data
+
+
 def test_what_could_not_be_read_back_is_not_written(db: Client, key: str) -> None:
     anything: Any = "much"
     with pytest.raises(TypeError, match=r"Product\.price: expected int, not str"):

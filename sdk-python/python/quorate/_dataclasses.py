@@ -1,4 +1,7 @@
-"""Converts dataclasses to JSON values and back, following their annotations. For `quorate.codecs.model`."""
+"""Converts dataclasses to JSON values and back, following their annotations. For `quorate.codecs.model`.
+
+msgspec can't do this job: it refuses unions of dataclasses, and writes times and sets in another form.
+"""
 
 from __future__ import annotations
 
@@ -68,9 +71,10 @@ def dump(value: Any) -> object:
 
 def _with_floats(value: Any) -> Any:
     """Rounds the long numbers of a JSON value, because only a `Decimal` field can be written back as one."""
-    if isinstance(value, dict):
+    kind: type = value.__class__
+    if kind is dict:
         return {name: _with_floats(item) for name, item in value.items()}
-    if isinstance(value, list):
+    if kind is list:
         return [_with_floats(item) for item in value]
     return float(value) if isinstance(value, Decimal) else value
 
