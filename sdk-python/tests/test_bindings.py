@@ -1,13 +1,11 @@
 """The generated glue of both bindings is current, and the hand-written classes agree with its sources."""
 
-import inspect
 import re
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
 
-import quorate
 from quorate._connect import ConnectOptions
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -18,9 +16,8 @@ def test_the_generated_files_are_current() -> None:
     subprocess.run([sys.executable, ROOT / "bindings/generate", "--check"], check=True)
 
 
-def test_connect_accepts_and_documents_exactly_the_options_of_the_table() -> None:
-    accepted = set(inspect.signature(quorate.connect).parameters) - {"endpoints", "lazy"}
-    assert accepted == set(ConnectOptions.__annotations__) == set(TABLE["client_options"])
+def test_connect_documents_exactly_the_options_of_the_table() -> None:
+    assert set(ConnectOptions.__annotations__) == set(TABLE["client_options"])
 
 
 def test_every_kind_of_error_has_a_class_in_both_languages() -> None:

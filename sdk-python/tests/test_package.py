@@ -18,7 +18,8 @@ import pytest
 import free_threaded
 import quorate
 from conftest import PATIENT
-from quorate import _async, _connect, _sync, codecs, resolvers
+from quorate import _connect, codecs, resolvers
+from quorate._sync import bucket, client, keyspace
 from quorate.testing import LocalCluster
 
 ROOM = pathlib.Path(__file__).resolve().parents[1]
@@ -38,10 +39,10 @@ def test_the_blocking_client_is_what_the_tool_makes_of_the_other() -> None:
 
 def test_both_clients_have_the_same_methods_with_the_same_parameters() -> None:
     for waits, gives in [
-        (_sync.Bucket, _async.AsyncBucket),
-        (_sync.Client, _async.AsyncClient),
-        (_sync.Lock, _async.AsyncLock),
-        (_sync.Group, _async.AsyncGroup),
+        (quorate.Bucket, quorate.AsyncBucket),
+        (quorate.Client, quorate.AsyncClient),
+        (quorate.Lock, quorate.AsyncLock),
+        (quorate.Group, quorate.AsyncGroup),
     ]:
         names = {name for name in dir(waits) if not name.startswith("_")}
         assert names == {name for name in dir(gives) if not name.startswith("_")} - {"aclose"}
@@ -77,9 +78,7 @@ def test_the_examples_in_the_documentation_are_true(cluster: LocalCluster, monke
     monkeypatch.setattr(quorate, "connect", functools.partial(quorate.connect, **PATIENT))
     with quorate.connect(cluster.endpoints) as db:
         names = {"db": db, "quorate": quorate, "Context": quorate.Context, "endpoints": cluster.endpoints}
-        ended = doctest.testmod(_sync, extraglobs=names)
-        assert ended.attempted > 30 and ended.failed == 0
-        for module in (_connect, codecs):
+        for module in (bucket, client, keyspace, _connect, codecs):
             ended = doctest.testmod(module, extraglobs=names)
             assert ended.attempted > 0 and ended.failed == 0
     ended = doctest.testmod(resolvers)
@@ -102,7 +101,8 @@ def test_the_type_checker_of_editors_has_nothing_to_say(monkeypatch: pytest.Monk
 
 def test_the_stub_says_what_the_native_module_has(tmp_path: pathlib.Path) -> None:
     # stubtest does not expand `Unpack` in overloads. mypy checks them against their implementation.
-    (tmp_path / "allowed").write_text("quorate._connect.connect_async\n")
+    methods = r"(get_value|put|(get|put|delete)_many)"
+    (tmp_path / "allowed").write_text(rf"quorate\..*(Keyspace\.{methods}|Client\.bucket)")
     ended_well(sys.executable, "-m", "mypy.stubtest", "quorate", "--allowlist", str(tmp_path / "allowed"))
 
 

@@ -16,14 +16,22 @@ from __future__ import annotations
 
 from quorate import _interpreter as _interpreter  # isort: skip (first: it raises an error where the native module must not be loaded)
 from quorate import codecs, errors, resolvers, values
-from quorate._async import AsyncBucket, AsyncClient, AsyncFeed, AsyncGroup, AsyncLock, AsyncWatch
-from quorate._async_datatypes import AsyncCounter, AsyncMap, AsyncSet
-from quorate._async_ranking import AsyncRanking
+from quorate._async.bucket import AsyncBucket
+from quorate._async.changes import AsyncFeed, AsyncWatch
+from quorate._async.client import AsyncClient
+from quorate._async.datatypes import AsyncCounter, AsyncMap, AsyncSet
+from quorate._async.group import AsyncGroup
+from quorate._async.lock import AsyncLock
+from quorate._async.ranking import AsyncRanking
 from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored, Updated, __version__
-from quorate._sync import Bucket, Client, Feed, Group, Lock, Watch
-from quorate._sync_datatypes import Counter, Map, Set
-from quorate._sync_ranking import Ranking
+from quorate._sync.bucket import Bucket
+from quorate._sync.changes import Feed, Watch
+from quorate._sync.client import Client
+from quorate._sync.datatypes import Counter, Map, Set
+from quorate._sync.group import Group
+from quorate._sync.lock import Lock
+from quorate._sync.ranking import Ranking
 from quorate._types import DELETE, UNCHANGED, AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver, UpdateAction
 from quorate.codecs import Codec
 from quorate.errors import (

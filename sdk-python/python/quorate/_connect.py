@@ -10,20 +10,13 @@ from os import PathLike
 from typing import Any, Literal, TypeAlias, TypedDict, Unpack, overload
 
 from quorate import _native
-from quorate._async import AsyncClient
-from quorate._sync import Client
+from quorate._async.client import AsyncClient
+from quorate._sync.client import Client
 from quorate._types import Duration, Level
 
 __all__ = ["ConnectOptions", "connect", "connect_async", "from_env", "from_env_async"]
 
 _ENDPOINT = "127.0.0.1:7601"
-
-
-class _DefaultSeconds(float):
-    """A default that a URL may override. It differs from an equal argument by its type."""
-
-
-_TIMEOUT, _ATTEMPT_TIMEOUT, _CONNECT_TIMEOUT = _DefaultSeconds(2), _DefaultSeconds(0.5), _DefaultSeconds(1)
 
 _Connecting: TypeAlias = Coroutine[Any, Any, AsyncClient]
 
@@ -88,35 +81,7 @@ class ConnectOptions(TypedDict, total=False):
 
 
 def connect(
-    endpoints: str | Iterable[str] = _ENDPOINT,
-    *,
-    lazy: bool = False,
-    level: Level | None = None,
-    timeout: Duration | None = _TIMEOUT,
-    attempt_timeout: Duration | None = _ATTEMPT_TIMEOUT,
-    connect_timeout: Duration | None = _CONNECT_TIMEOUT,
-    attempts: int | None = None,
-    fail_fast: bool = False,
-    background: bool = False,
-    in_flight: int = 1024,
-    waiting: int = 65_536,
-    io_threads: int = 1,
-    zone: str | None = None,
-    idle_timeout: Duration | None = None,
-    max_nodes: int | None = None,
-    failover: str | Iterable[str | Iterable[str]] | None = None,
-    failover_quorum: bool | None = None,
-    failover_after: Duration | None = None,
-    failback_after: Duration | None = None,
-    name: str | None = None,
-    tls_ca: str | PathLike[str] | None = None,
-    tls_certificate: str | PathLike[str] | None = None,
-    tls_key: str | PathLike[str] | None = None,
-    tls_server_name: str | None = None,
-    token: str | None = None,
-    token_file: str | PathLike[str] | None = None,
-    insecure: bool | None = None,
-    traces_endpoint: str | None = None,
+    endpoints: str | Iterable[str] = _ENDPOINT, *, lazy: bool = False, **options: Unpack[ConnectOptions]
 ) -> Client:
     """Connects to a cluster. `ConnectOptions` lists the options.
 
@@ -131,7 +96,7 @@ def connect(
     >>> stored = db.put("greeting", "hello")
     >>> db.close()
     """
-    return Client(_native.connect(_given(locals()), lazy))
+    return Client(_native.connect({**options, "endpoints": endpoints}, lazy))
 
 
 def from_env(*, lazy: bool = False, **options: Unpack[ConnectOptions]) -> Client:
@@ -156,41 +121,13 @@ def connect_async(
     endpoints: str | Iterable[str] = _ENDPOINT, *, lazy: bool, **options: Unpack[ConnectOptions]
 ) -> _Connecting | AsyncClient: ...
 def connect_async(
-    endpoints: str | Iterable[str] = _ENDPOINT,
-    *,
-    lazy: bool = False,
-    level: Level | None = None,
-    timeout: Duration | None = _TIMEOUT,
-    attempt_timeout: Duration | None = _ATTEMPT_TIMEOUT,
-    connect_timeout: Duration | None = _CONNECT_TIMEOUT,
-    attempts: int | None = None,
-    fail_fast: bool = False,
-    background: bool = False,
-    in_flight: int = 1024,
-    waiting: int = 65_536,
-    io_threads: int = 1,
-    zone: str | None = None,
-    idle_timeout: Duration | None = None,
-    max_nodes: int | None = None,
-    failover: str | Iterable[str | Iterable[str]] | None = None,
-    failover_quorum: bool | None = None,
-    failover_after: Duration | None = None,
-    failback_after: Duration | None = None,
-    name: str | None = None,
-    tls_ca: str | PathLike[str] | None = None,
-    tls_certificate: str | PathLike[str] | None = None,
-    tls_key: str | PathLike[str] | None = None,
-    tls_server_name: str | None = None,
-    token: str | None = None,
-    token_file: str | PathLike[str] | None = None,
-    insecure: bool | None = None,
-    traces_endpoint: str | None = None,
+    endpoints: str | Iterable[str] = _ENDPOINT, *, lazy: bool = False, **options: Unpack[ConnectOptions]
 ) -> _Connecting | AsyncClient:
     """Like `connect`, for asyncio: `db = await quorate.connect_async(url)`.
 
     With `lazy`, it returns the client itself and needs neither `await` nor a running event loop.
     """
-    return _open(_given(locals()), lazy)
+    return _open({**options, "endpoints": endpoints}, lazy)
 
 
 @overload
@@ -202,13 +139,6 @@ def from_env_async(*, lazy: bool, **options: Unpack[ConnectOptions]) -> _Connect
 def from_env_async(*, lazy: bool = False, **options: Unpack[ConnectOptions]) -> _Connecting | AsyncClient:
     """Like `connect_async`, for the cluster that the environment names. See `from_env`."""
     return _open({**options}, lazy)
-
-
-def _given(arguments: dict[str, object]) -> dict[str, object]:
-    """The options among the arguments of `connect` that the caller has set."""
-    return {
-        name: value for name, value in arguments.items() if name != "lazy" and not isinstance(value, _DefaultSeconds)
-    }
 
 
 def _open(options: dict[str, object], lazy: bool) -> _Connecting | AsyncClient:

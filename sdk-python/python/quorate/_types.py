@@ -72,6 +72,24 @@ Resolver: TypeAlias = Callable[[list[bytes]], Data]
 """Merges concurrent values into one. The list is ordered oldest first and has at least two values."""
 
 
+class ReadOptions(TypedDict, total=False):
+    """The options of every read, for overloads."""
+
+    level: Level | None
+    r: int | None
+    n: int | None
+    timeout: Duration | None
+
+
+class WriteOptions(TypedDict, total=False):
+    """The options of every write, for overloads."""
+
+    level: Level | None
+    w: int | None
+    n: int | None
+    timeout: Duration | None
+
+
 class BucketDefaults(TypedDict, total=False):
     """The options that `ensure_bucket` passes on to `bucket`."""
 

@@ -67,7 +67,6 @@ class Cache(BaseCache):
         return self.get(key, value, version)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        # Before cluster version 4, `Bucket.expire` cannot shorten a TTL in a last-writer-wins bucket.
         return self._storage.touch(self._key(key, version), self._ttl(timeout), _decode)
 
     def delete(self, key: Any, version: int | None = None) -> bool:

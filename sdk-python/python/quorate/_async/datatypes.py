@@ -1,4 +1,4 @@
-"""The blocking client. Generated from `_async_datatypes.py` by `tools/sync_twin.py`: change that file."""
+"""Counters, sets and maps."""
 
 from __future__ import annotations
 
@@ -6,38 +6,40 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from quorate import _contents, _json, _native
+from quorate._async.handle import AsyncHandle
 from quorate._native import Stored
 from quorate._types import Data, Duration, Level
 
 
-class _Datatype:
+class _AsyncDatatype(AsyncHandle):
     """What counters, sets and maps have in common."""
 
-    __slots__ = ("__weakref__", "_calls", "_key")
+    __slots__ = ("_key",)
 
     _KIND: ClassVar[str]
 
-    def __init__(self, calls: _native.Bucket, key: Data) -> None:
-        self._calls, self._key = calls, key
+    def __init__(self, calls: _native.AsyncBucket, key: Data) -> None:
+        super().__init__(calls)
+        self._key = key
 
     @property
     def key(self) -> Data:
         """The key that holds the value."""
         return self._key
 
-    def delete(
+    async def delete(
         self,
         *,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> Stored:
         """Deletes the value. Concurrent changes survive."""
-        return self._edit([("clear", "", None)], None, level, timeout)
+        return await self._edit([("clear", "", None)], None, level, timeout)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._key!r})"
 
-    def _edit(
+    async def _edit(
         self,
         edits: Sequence[tuple[str, Data, object]],
         ttl: Duration | None,
@@ -45,14 +47,14 @@ class _Datatype:
         timeout: Duration | None,
         idempotency_key: Data | None = None,
     ) -> Stored:
-        return self._calls.edit(self._key, self._KIND, edits, ttl, idempotency_key, level, timeout)
+        return await self._ended(self._calls.edit(self._key, self._KIND, edits, ttl, idempotency_key, level, timeout))
 
-    def _view(self, level: Level | None, timeout: Duration | None) -> list[bytes]:
-        return self._calls.view(self._key, self._KIND, level, timeout)
+    async def _view(self, level: Level | None, timeout: Duration | None) -> list[bytes]:
+        return await self._ended(self._calls.view(self._key, self._KIND, level, timeout))
 
 
-class Counter(_Datatype):
-    """A 64-bit counter that merges by itself, created by `Bucket.counter`.
+class AsyncCounter(_AsyncDatatype):
+    """A 64-bit counter that merges by itself, created by `AsyncBucket.counter`.
 
     It cannot enforce a limit; `increment` in a strong bucket can.
     """
@@ -61,7 +63,7 @@ class Counter(_Datatype):
 
     _KIND = "counter"
 
-    def add(
+    async def add(
         self,
         by: int = 1,
         *,
@@ -76,21 +78,21 @@ class Counter(_Datatype):
         key for at least 30 seconds, and until 256 later ones. A different change with it raises `InvalidRequestError`.
         """
         edits = [("increment", "", by)]
-        return self._edit(edits, ttl, level, timeout, idempotency_key)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
-    def get(
+    async def get(
         self,
         *,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> int:
         """Reads the total. An absent key counts as 0."""
-        (total,) = self._view(level, timeout)
+        (total,) = await self._view(level, timeout)
         return int(total)
 
 
-class Set(_Datatype):
-    """A set of strings that merges by itself, created by `Bucket.set`.
+class AsyncSet(_AsyncDatatype):
+    """A set of strings that merges by itself, created by `AsyncBucket.set`.
 
     An addition wins over a concurrent removal. Members may also be given as UTF-8 bytes.
     """
@@ -99,7 +101,7 @@ class Set(_Datatype):
 
     _KIND = "set"
 
-    def add(
+    async def add(
         self,
         *members: Data,
         ttl: Duration | None = None,
@@ -109,9 +111,9 @@ class Set(_Datatype):
     ) -> Stored:
         """Adds members. To add those of a collection, write `add(*members)`."""
         edits = [("add", member, None) for member in members]
-        return self._edit(edits, ttl, level, timeout, idempotency_key)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
-    def remove(
+    async def remove(
         self,
         *members: Data,
         ttl: Duration | None = None,
@@ -120,20 +122,20 @@ class Set(_Datatype):
     ) -> Stored:
         """Removes members, as far as a read at the same consistency level finds them."""
         edits = [("remove", member, None) for member in members]
-        return self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout)
 
-    def get(
+    async def get(
         self,
         *,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> frozenset[str]:
         """Reads the members. An absent key has none."""
-        return _contents.members(self._view(level, timeout))
+        return _contents.members(await self._view(level, timeout))
 
 
-class Map(_Datatype):
-    """A map from strings to JSON values and counters that merges by itself, created by `Bucket.map`.
+class AsyncMap(_AsyncDatatype):
+    """A map from strings to JSON values and counters that merges by itself, created by `AsyncBucket.map`.
 
     Of concurrent puts of one field, the last one wins. The bucket's codec does not apply.
     """
@@ -142,7 +144,7 @@ class Map(_Datatype):
 
     _KIND = "map"
 
-    def put(
+    async def put(
         self,
         field: Data,
         value: object,
@@ -153,9 +155,9 @@ class Map(_Datatype):
     ) -> Stored:
         """Sets a field to a value, which is stored as JSON."""
         edits = [("put", field, _json.dumps_exactly(value))]
-        return self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout)
 
-    def increment(
+    async def increment(
         self,
         field: Data,
         by: int = 1,
@@ -167,9 +169,9 @@ class Map(_Datatype):
     ) -> Stored:
         """Adds `by` to a field that is absent or an integer."""
         edits = [("increment", field, by)]
-        return self._edit(edits, ttl, level, timeout, idempotency_key)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
-    def remove(
+    async def remove(
         self,
         *fields: Data,
         ttl: Duration | None = None,
@@ -178,9 +180,9 @@ class Map(_Datatype):
     ) -> Stored:
         """Removes fields, as far as a read at the same consistency level finds them."""
         edits = [("remove", field, None) for field in fields]
-        return self._edit(edits, ttl, level, timeout)
+        return await self._edit(edits, ttl, level, timeout)
 
-    def edit(
+    async def edit(
         self,
         *,
         put: Mapping[str, object] | None = None,
@@ -196,18 +198,18 @@ class Map(_Datatype):
         edits: list[tuple[str, Data, object]] = [("remove", field, None) for field in fields]
         edits += [("put", field, _json.dumps_exactly(value)) for field, value in dict(put or {}).items()]
         edits += [("increment", field, by) for field, by in dict(increment or {}).items()]
-        return self._edit(edits, ttl, level, timeout, idempotency_key)
+        return await self._edit(edits, ttl, level, timeout, idempotency_key)
 
-    def get(
+    async def get(
         self,
         *,
         level: Level | None = None,
         timeout: Duration | None = None,
     ) -> dict[str, Any]:
         """Reads all fields. An absent key has none. A number that a `float` would round is a `Decimal`."""
-        return _contents.fields(self._view(level, timeout))
+        return _contents.fields(await self._view(level, timeout))
 
-    def top(
+    async def top(
         self,
         count: int,
         *,
@@ -215,5 +217,5 @@ class Map(_Datatype):
         timeout: Duration | None = None,
     ) -> list[tuple[str, int]]:
         """Reads the `count` highest integer fields, the highest first. Ties are in the order of their names."""
-        texts = self._calls.top(self._key, count, level, timeout)
+        texts = await self._ended(self._calls.top(self._key, count, level, timeout))
         return list(_contents.fields(texts).items())

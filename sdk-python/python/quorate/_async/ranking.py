@@ -1,32 +1,28 @@
-"""The blocking client. Generated from `_async_ranking.py` by `tools/sync_twin.py`: change that file."""
+"""Rankings: members ordered by their scores."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from quorate import _contents, _native
+from quorate import _contents
+from quorate._async.datatypes import AsyncCounter
+from quorate._async.handle import AsyncHandle
 from quorate._native import Stored
 from quorate._types import Data, Duration, Level
 from quorate.values import RankingPage
 
-# isort: split
-from quorate._sync_datatypes import Counter
 
-
-class Ranking:
-    """Members ordered by their scores, created by `Bucket.ranking`.
+class AsyncRanking(AsyncHandle):
+    """Members ordered by their scores, created by `AsyncBucket.ranking`.
 
     A ranking is the group of the same name, with one item per member. Members are non-empty strings. Change its scores
     with only one of `add`, `set` and `set_best`. `top`, `around`, `rank` and `count` raise `InvalidRequestError` if the
     group has any other item, and `TooLargeError` if it exceeds a node's memory for rankings.
     """
 
-    __slots__ = ("__weakref__", "_calls")
+    __slots__ = ()
 
-    def __init__(self, calls: _native.Bucket) -> None:
-        self._calls = calls
-
-    def add(
+    async def add(
         self,
         member: str,
         by: int = 1,
@@ -37,10 +33,10 @@ class Ranking:
         timeout: Duration | None = None,
     ) -> Stored:
         """Adds `by`, which may be negative, to a member's score. A new member starts at 0."""
-        counter = Counter(self._calls, _member(member))
-        return counter.add(by, ttl=ttl, idempotency_key=idempotency_key, level=level, timeout=timeout)
+        counter = AsyncCounter(self._calls, _member(member))
+        return await counter.add(by, ttl=ttl, idempotency_key=idempotency_key, level=level, timeout=timeout)
 
-    def set(
+    async def set(
         self,
         member: str,
         score: int,
@@ -50,9 +46,9 @@ class Ranking:
         timeout: Duration | None = None,
     ) -> Stored:
         """Sets a member's score. Of concurrent calls, the last one wins."""
-        return self._calls.ranking_set(member, score, ttl, level, timeout)
+        return await self._ended(self._calls.ranking_set(member, score, ttl, level, timeout))
 
-    def set_best(
+    async def set_best(
         self,
         member: str,
         score: int,
@@ -62,19 +58,19 @@ class Ranking:
         timeout: Duration | None = None,
     ) -> int:
         """Sets a member's score unless it has a higher one, even from a concurrent call. Returns its best score."""
-        (best,) = self._calls.ranking_set_best(member, score, ttl, level, timeout)
+        (best,) = await self._ended(self._calls.ranking_set_best(member, score, ttl, level, timeout))
         return int(best)
 
-    def remove(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> Stored:
+    async def remove(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> Stored:
         """Removes a member. Concurrent changes survive."""
-        return self._calls.ranking_remove(_member(member), level, timeout)
+        return await self._ended(self._calls.ranking_remove(_member(member), level, timeout))
 
-    def score(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
+    async def score(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
         """Reads a member's score, or `None` if it is not a member."""
-        texts = self._calls.ranking_score(member, level, timeout)
+        texts = await self._ended(self._calls.ranking_score(member, level, timeout))
         return _number(texts)
 
-    def top(
+    async def top(
         self,
         limit: int,
         *,
@@ -86,10 +82,10 @@ class Ranking:
 
         For the next page, repeat the call with the page's `next` as `after`.
         """
-        token, *texts = self._calls.ranking_top(limit, after, level, timeout)
+        token, *texts = await self._ended(self._calls.ranking_top(limit, after, level, timeout))
         return RankingPage(_contents.fields(texts).items(), token.decode() or None)
 
-    def around(
+    async def around(
         self,
         member: str,
         count: int = 5,
@@ -101,24 +97,24 @@ class Ranking:
 
         The page's `first_rank` is the rank of its first entry. The page is empty if `member` is not a member.
         """
-        rank, token, *texts = self._calls.ranking_around(member, count, level, timeout)
+        rank, token, *texts = await self._ended(self._calls.ranking_around(member, count, level, timeout))
         page = RankingPage(_contents.fields(texts).items(), token.decode() or None)
         page.first_rank = int(rank) or None
         return page
 
-    def rank(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
+    async def rank(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
         """Reads a member's position in the order of `top`, counted from 1, or `None` if it is not a member."""
-        texts = self._calls.ranking_rank(member, level, timeout)
+        texts = await self._ended(self._calls.ranking_rank(member, level, timeout))
         return _number(texts)
 
-    def count(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
+    async def count(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
         """Reads the number of members, without listing them."""
-        (count,) = self._calls.ranking_count(level, timeout)
+        (count,) = await self._ended(self._calls.ranking_count(level, timeout))
         return int(count)
 
-    def clear(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
-        """Removes all members, and returns their number. See `Group.clear`."""
-        (deleted,) = self._calls.ranking_clear(level, timeout)
+    async def clear(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
+        """Removes all members, and returns their number. See `AsyncGroup.clear`."""
+        (deleted,) = await self._ended(self._calls.ranking_clear(level, timeout))
         return int(deleted)
 
     def __repr__(self) -> str:
