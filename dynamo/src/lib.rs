@@ -44,7 +44,7 @@
 //! | Regions: rings that replicate to each other asynchronously | [`region_role`] |
 //! | Access control, quotas and storage options | [`access`] |
 //! | Cluster-wide settings | [`settings`] |
-//! | Rolling upgrades, and the stable types of the Rust client | [`upgrade`], [`released`] |
+//! | Rolling upgrades, and the values that the wire formats reserve | [`upgrade`], [`reserved`] |
 //! | Deterministic simulation: time, seeded randomness and injected bugs | [`tick`], [`random`], [`bug`] |
 //!
 //! # Purity
@@ -100,8 +100,8 @@ pub mod rebalance_progress;
 pub mod rebuild;
 pub mod record;
 pub mod region_role;
-pub mod released;
 pub mod replica;
+pub mod reserved;
 pub mod ring;
 pub mod round;
 pub mod segment;

@@ -33,7 +33,7 @@ use crate::{
 /// token begins with zero.
 pub const ABSENT: [u8; 1] = [0];
 
-/// Precedes the clock in [`expired_at`]. The lower kinds belong to [`crate::released`].
+/// Precedes the clock in [`expired_at`]. The lower kinds belong to [`crate::reserved`].
 const EXPIRED: [u8; 2] = [0, 6];
 
 /// Precedes the arguments of [`undelete`].

@@ -15,10 +15,9 @@ use napi::{
 };
 use napi_derive::napi;
 use quorate::{
-    Bucket, Consistency, Error,
+    Bucket, Error,
     bridge::{
-        self, Answer, Ask, CallOptions, Ended, Lease, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket,
-        Update,
+        self, Answer, CallOptions, Ended, Lease, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket, Update,
     },
 };
 
@@ -280,7 +279,7 @@ impl Native {
         let RequestKind::Lock { entry, wait, auto_renew } = request.want else { return Err(misused()) };
         let bucket = self.connected()?.bucket(&request.target)?.clone();
         let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
-        let bucket = if request.options.w == Consistency::EACH_QUORUM.w { bucket.each_quorum() } else { bucket };
+        let bucket = if request.options.consistency.is_each_quorum() { bucket.each_quorum() } else { bucket };
         let lock = bucket.lock(entry.key, entry.ttl.unwrap_or_default()).holder(entry.value);
         Ok(NativeLock(lock.wait(wait).auto_renew(auto_renew).begin()))
     }
@@ -317,7 +316,7 @@ impl Native {
         withdrawable: bool,
         update: &NativeUpdate,
     ) -> napi::Result<()> {
-        let ask = Ask::UpdateRead(Arc::clone(&update.0));
+        let ask = Request::UpdateRead(Arc::clone(&update.0));
         self.ask_again(ask, token(slot, generation), withdrawable)
     }
 
@@ -337,7 +336,7 @@ impl Native {
             None if deletes => quorate::Merged::Delete,
             None => quorate::Merged::Unchanged,
         };
-        let ask = Ask::UpdateWrite(Arc::clone(&update.0), merged);
+        let ask = Request::UpdateWrite(Arc::clone(&update.0), merged);
         self.ask_again(ask, token(slot, generation), withdrawable)
     }
 
@@ -345,8 +344,8 @@ impl Native {
     #[napi(catch_unwind)]
     pub fn scan(&mut self, mut request: &[u8]) -> napi::Result<NativeScan> {
         let request = request::read(&mut request).map_err(|_| misused())?;
-        let RequestKind::Scan(options, range) = request.want else { return Err(misused()) };
-        Ok(NativeScan(self.connected()?.bucket(&request.target)?.scan_pages_in(&options, range)))
+        let RequestKind::Scan(options) = request.want else { return Err(misused()) };
+        Ok(NativeScan(self.connected()?.bucket(&request.target)?.scan_pages(options)))
     }
 
     /// Begins a watch or a feed.
@@ -356,7 +355,7 @@ impl Native {
         let bucket = self.connected()?.bucket(&request.target)?.clone();
         let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
         Ok(NativeScan(match request.want {
-            RequestKind::Watch(options, resync, segment) => bucket.watch_pages_with(options, resync, segment),
+            RequestKind::Watch(options) => bucket.watch_pages(options),
             RequestKind::Feed { since, existing, segment } => bucket.feed_pages(since, existing, segment),
             _ => return Err(misused()),
         }))
@@ -365,7 +364,7 @@ impl Native {
     /// Reads the next page of a scan or a watch.
     #[napi(catch_unwind)]
     pub fn scan_page(&mut self, slot: u32, generation: u32, withdrawable: bool, scan: &NativeScan) -> napi::Result<()> {
-        self.ask_again(Ask::ScanPage(Arc::clone(&scan.0)), token(slot, generation), withdrawable)
+        self.ask_again(Request::ScanPage(Arc::clone(&scan.0)), token(slot, generation), withdrawable)
     }
 
     /// The layout that the client follows.
@@ -387,9 +386,9 @@ impl Native {
     }
 
     /// Submits a follow-up call, with the bucket and options of the update or scan that it continues.
-    fn ask_again(&mut self, request: impl Into<Request>, token: u64, withdrawable: bool) -> napi::Result<()> {
+    fn ask_again(&mut self, request: Request, token: u64, withdrawable: bool) -> napi::Result<()> {
         let target = self.connected()?.target.clone();
-        self.ask(request.into(), &CallOptions::default(), &target, token, withdrawable)
+        self.ask(request, &CallOptions::default(), &target, token, withdrawable)
     }
 
     fn ask(

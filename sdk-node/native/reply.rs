@@ -8,7 +8,7 @@ mod view;
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::{BufMut, Bytes};
-use quorate::{Context, Error, Found, Lookup, Page, Receipt, Scanned, Sibling, Stored, bridge::Answer};
+use quorate::{Context, Error, Found, Lookup, Receipt, Scanned, Sibling, Stored, bridge::Answer};
 
 use crate::codes::Kind;
 
@@ -81,13 +81,8 @@ impl Writer {
                 Kind::Values
             }
             Answer::Updated(None) => Kind::Again,
-            Answer::Page(page) => {
-                let Page { items, next, .. } = page.into();
-                self.count(items.len());
-                items.iter().for_each(|scanned| self.scanned(scanned));
-                self.text(next.as_deref());
-                Kind::Page
-            }
+            Answer::Page(items) => self.page(&items, None),
+            Answer::List(page) => self.page(&page.items, page.next.as_deref()),
             Answer::Explanation(explanation) => self.explanation(&explanation),
             Answer::Stats(stats) => self.stats(&stats),
             Answer::Pings(pings) => self.pings(pings),
@@ -146,6 +141,13 @@ impl Writer {
             });
         }
         Kind::Many
+    }
+
+    fn page(&mut self, items: &[Scanned], next: Option<&str>) -> Kind {
+        self.count(items.len());
+        items.iter().for_each(|scanned| self.scanned(scanned));
+        self.text(next);
+        Kind::Page
     }
 
     fn scanned(&mut self, scanned: &Scanned) {

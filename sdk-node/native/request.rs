@@ -6,8 +6,8 @@ use bytes::{Buf, Bytes};
 use quorate::{
     Consistency, Context, Error, Level, Segment,
     bridge::{
-        self, AdapterCall, Ask, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, PutEntry, Request,
-        ScanOptions, ScanRange, WatchOptions,
+        self, AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, PutEntry, Request,
+        ScanOptions, WatchOptions,
     },
     types::{Edit, Kind},
 };
@@ -85,9 +85,9 @@ pub(crate) enum RequestKind {
     /// A multi-step update of a key, with an optional TTL for its result.
     Update(Bytes, Option<Duration>),
     /// A scan, page by page.
-    Scan(ScanOptions, ScanRange),
-    /// A watch, page by page. The flag says whether it resyncs after a gap.
-    Watch(WatchOptions, bool, Segment),
+    Scan(ScanOptions),
+    /// A watch, page by page.
+    Watch(WatchOptions),
     /// A change feed, page by page.
     Feed { since: String, existing: bool, segment: Segment },
 }
@@ -106,20 +106,19 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Call, Malformed> {
     let token = rest.try_get_u64_le()?;
     let withdrawable = rest.try_get_u8()? != 0;
     let opcode = Opcode::from_code(rest.try_get_u8()?.into()).ok_or(Malformed)?;
-    let level = rest.try_get_u8()?;
-    let (is_atomic, is_each_quorum) = (level == ATOMIC, level == EACH_QUORUM);
-    let level = level
-        .checked_sub(1)
-        .filter(|_| !is_atomic && !is_each_quorum)
-        .map(|at| LEVELS.get(usize::from(at)).copied().ok_or(Malformed))
-        .transpose()?;
-    let (r, w, n) = (rest.try_get_u8()?, rest.try_get_u8()?, rest.try_get_u8()?);
-    let [r, w] = [r, w].map(|count| count.min(Consistency::COUNT_MAX));
+    let level = match rest.try_get_u8()? {
+        0 => Consistency::default(),
+        ATOMIC => Consistency::ATOMIC,
+        EACH_QUORUM => Consistency::EACH_QUORUM,
+        number => Consistency {
+            level: Some(*LEVELS.get(usize::from(number) - 1).ok_or(Malformed)?),
+            ..Consistency::default()
+        },
+    };
+    let counts = [rest.try_get_u8()?, rest.try_get_u8()?, rest.try_get_u8()?];
     let fields = rest.try_get_u16_le()?;
     let has = |field: HeaderField| fields & field as u16 != 0;
-    let options = CallOptions { level, r, w, n, timeout: milliseconds(rest.try_get_f64_le()?) };
-    let options = if is_atomic { options.atomic() } else { options };
-    let options = if is_each_quorum { options.each_quorum() } else { options };
+    let options = CallOptions::new(level, counts, milliseconds(rest.try_get_f64_le()?));
     let target = Target {
         bucket: text(rest)?,
         trace: has(HeaderField::Trace).then(|| text(rest)).transpose()?,
@@ -128,7 +127,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Call, Malformed> {
         group: has(HeaderField::Group).then(|| text(rest)).transpose()?,
         expires_at: has(HeaderField::ExpiresAt).then(|| date(rest)).transpose()?,
     };
-    let want = decode(opcode, rest, &options, level)?;
+    let want = decode(opcode, rest, &options)?;
     if rest.has_remaining() {
         return Err(Malformed);
     }
@@ -144,18 +143,6 @@ fn put(rest: &mut Bytes) -> Result<PutEntry, Malformed> {
 
 fn delete(rest: &mut Bytes) -> Result<DeleteEntry, Malformed> {
     Ok(DeleteEntry { key: text(rest)?, context: context(rest)? })
-}
-
-fn scan(mut range: ScanRange, segment: Segment, values: bool, all_buckets: bool, options: &CallOptions) -> RequestKind {
-    let CallOptions { level, r, n, timeout, .. } = *options;
-    range.segment = segment;
-    RequestKind::Scan(ScanOptions { values, all_buckets, level, r, n, timeout, ..ScanOptions::default() }, range)
-}
-
-fn range(rest: &mut Bytes) -> Result<ScanRange, Malformed> {
-    let mut range = ScanRange::default();
-    (range.prefix, range.after, range.limit) = (text(rest)?, string(rest)?, list(rest, count)?.pop());
-    Ok(range)
 }
 
 fn segment(rest: &mut Bytes) -> Result<Segment, Malformed> {

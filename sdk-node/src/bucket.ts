@@ -508,9 +508,9 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     names.SCAN_OPTIONS.check(options);
     const { native, request } = this.bridge;
     const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, Boolean(options?.values)];
-    const range = rangeOf(options);
+    const { prefix, after, limit } = rangeOf(options);
     const segment = segmentOf(options?.segment);
-    request.begin(Opcode.Scan, settings, [range, segment, values, allBuckets]);
+    request.begin(Opcode.Scan, settings, [prefix, after, limit, segment, values, allBuckets]);
     return this.#pages(native.scan(request.single()), signal);
   }
 

@@ -360,13 +360,6 @@ export class RequestWriter {
     this.#u32(count);
   }
 
-  /** Adds a range. */
-  range({ prefix, after, limit }: Range): void {
-    this.text(prefix);
-    this.text(after);
-    this.optional(limit, (count) => this.#u32(count));
-  }
-
   /** Adds a delete. */
   delete({ key, context }: Delete): void {
     this.text(key);

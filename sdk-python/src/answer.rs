@@ -7,7 +7,7 @@ use pyo3::{
     types::{PyAnyMethods, PyBool, PyBytes, PyDict, PyDictMethods, PyList, PyNone},
 };
 use quorate::{
-    Error, Lookup, Page,
+    Error, Lookup,
     bridge::{Answer, Pinged},
 };
 
@@ -35,8 +35,6 @@ pub(crate) enum Shape {
     Writes(bool),
     /// A list of decoded values.
     Decoded(Bytes),
-    /// A `Page` of a group (keys stored together in sorted order, like a Cassandra partition).
-    Page,
 }
 
 /// The context needed to convert an answer.
@@ -81,8 +79,7 @@ impl<'py> Conversion<'_, 'py> {
                 Ok(PyList::new(py, values.iter().map(|value| PyBytes::new(py, value)))?.into_any())
             }
             (Answer::Updated(None) | Answer::Closed, _) => Ok(PyNone::get(py).to_owned().into_any()),
-            (Answer::Page(page), Shape::Page) => {
-                let page = Page::from(page);
+            (Answer::List(page), _) => {
                 PAGE.import(py, "quorate.values", "Page")?.call1((self.scanned(page.items)?, page.next))
             }
             (Answer::Page(page), _) => self.scanned(page),

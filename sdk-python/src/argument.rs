@@ -73,19 +73,9 @@ pub(crate) fn options(
     n: Optional<'_, '_>,
     timeout: Optional<'_, '_>,
 ) -> PyResult<CallOptions> {
-    let level = level.map(level_by_name).transpose()?;
-    let options = CallOptions {
-        level: level.and_then(|asked| asked.level),
-        r: replicas(r, "r")?,
-        w: replicas(w, "w")?,
-        n: replicas(n, "n")?,
-        timeout: duration(timeout, "timeout")?,
-    };
-    Ok(match level {
-        Some(Consistency::ATOMIC) => options.atomic(),
-        Some(Consistency::EACH_QUORUM) => options.each_quorum(),
-        _ => options,
-    })
+    let level = level.map(level_by_name).transpose()?.unwrap_or_default();
+    let counts = [replicas(r, "r")?, replicas(w, "w")?, replicas(n, "n")?];
+    Ok(CallOptions::new(level, counts, duration(timeout, "timeout")?))
 }
 
 /// Parses the name of a consistency level.

@@ -7,8 +7,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, pyclass, pymethods};
 use quorate::bridge::{
-    AdapterCall, Ask, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, LockCall, PutEntry, Request,
-    ScanOptions, ScanRange, WatchOptions,
+    AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, LockCall, PutEntry, Request,
+    ScanOptions, WatchOptions,
 };
 
 use crate::{
@@ -42,11 +42,11 @@ impl Bucket {
 
     fn call<'py>(
         this: &Bound<'py, Self>,
-        request: impl Into<Request>,
+        request: Request,
         options: &CallOptions,
         shape: Shape,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let outcome = blocking::call(this.py(), &this.get().0, request.into(), options, shape);
+        let outcome = blocking::call(this.py(), &this.get().0, request, options, shape);
         log::pass_on(this.py());
         outcome
     }
@@ -67,11 +67,11 @@ impl AsyncBucket {
 
     fn call<'py>(
         this: &Bound<'py, Self>,
-        request: impl Into<Request>,
+        request: Request,
         options: &CallOptions,
         shape: Shape,
     ) -> PyResult<Bound<'py, PyAny>> {
-        asyncio::call(this, request.into(), options, shape)
+        asyncio::call(this, request, options, shape)
     }
 
     /// A property can't be awaited, and must not block the loop.
@@ -83,13 +83,13 @@ impl AsyncBucket {
 fn get(key: Bytes, renew: Option<Duration>) -> Request {
     match renew {
         Some(ttl) => Request::GetAndRenew(key, ttl),
-        None => Ask::Get { key, without_values: false }.into(),
+        None => Request::Get { key, without_values: false },
     }
 }
 
 fn put(entry: PutEntry, expires_at: Optional<'_, '_>) -> PyResult<Request> {
     match expires_at {
-        None => Ok(Ask::Put(entry).into()),
+        None => Ok(Request::Put(entry)),
         Some(time) if entry.ttl.is_some() => Err(error::invalid(time.py(), "pass ttl or expires_at, not both")),
         Some(time) => Ok(Request::PutUntil(entry, argument::time(time, "expires_at")?)),
     }
@@ -219,14 +219,16 @@ macro_rules! methods {
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
                 let _guard = ExitGuard::new();
-                let CallOptions { level, r, n, timeout, .. } = argument::options(level, r, None, n, timeout)?;
-                let options = ScanOptions { values, all_buckets, level, r, n, timeout, ..ScanOptions::default() };
-                let mut range = ScanRange::default();
-                range.segment = argument::segment(segment)?;
-                range.prefix = argument::data_or_empty(prefix, "prefix")?;
-                range.after = argument::text_or_empty(after, "after")?;
-                range.limit = limit.map(|limit| argument::size(limit, "limit")).transpose()?;
-                Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages_in(&options, range))))
+                let options = ScanOptions {
+                    call: argument::options(level, r, None, n, timeout)?,
+                    values,
+                    all_buckets,
+                    segment: argument::segment(segment)?,
+                    prefix: argument::data_or_empty(prefix, "prefix")?,
+                    after: argument::text_or_empty(after, "after")?,
+                    limit: limit.map(|limit| argument::size(limit, "limit")).transpose()?,
+                };
+                Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages(options))))
             }
 
             #[pyo3(signature = (since, existing, segment, timeout, /))]
@@ -257,10 +259,10 @@ macro_rules! methods {
                 let _guard = ExitGuard::new();
                 let prefix = argument::data_or_empty(prefix, "prefix")?;
                 let since = argument::text_or_empty(since, "since")?;
-                let options = WatchOptions { prefix, since, all_buckets };
+                let options = WatchOptions { prefix, since, all_buckets, resync, segment: argument::segment(segment)? };
                 let timeout = argument::duration(timeout, "timeout")?;
                 let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
-                Ok(ScanPages(ProcessBound::new(bucket.watch_pages_with(options, resync, argument::segment(segment)?))))
+                Ok(ScanPages(ProcessBound::new(bucket.watch_pages(options))))
             }
 
             fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {

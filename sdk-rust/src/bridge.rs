@@ -1,7 +1,7 @@
 //! The interface for language bindings: every call of this crate, without futures, generics or borrowed data.
 //!
 //! A binding only converts types and wakes its own waiting threads; all client logic stays in this crate. The binding
-//! submits a call ([`Ask`]) with [`Bucket::ask`](crate::Bucket::ask) and receives one [`Answer`] or
+//! submits a call ([`Request`]) with [`Bucket::call`](crate::Bucket::call) and receives one [`Answer`] or
 //! [`Error`](crate::Error) through a [`Sink`]:
 //!
 //! * An [`Outbox`] collects the answers to any number of calls and wakes its owner once per batch. Use it for event
@@ -12,12 +12,12 @@
 //! sink receives exactly one result, or none after [`Client::withdraw`](crate::Client::withdraw) or once the sink is
 //! abandoned.
 //!
-//! For a group, a binding holds `Bucket::from(bucket.group(name))`, on which every call takes sort keys. It converts
-//! each [`Answer::Page`] with [`Page::from`](crate::Page), and takes the names of each item from [`Scanned::name`].
+//! For a group, a binding holds `Bucket::from(bucket.group(name))`, on which every call takes sort keys. It takes
+//! the names of each item from [`Scanned::name`].
 //!
 //! ```no_run
 //! use std::{sync::Arc, time::{Duration, Instant}};
-//! use quorate::{Client, bridge::{self, Answer, Ask, CallOptions, Waiter}};
+//! use quorate::{Client, bridge::{self, Answer, CallOptions, Request, Waiter}};
 //!
 //! # fn example() -> Result<(), quorate::Error> {
 //! let waiter = Waiter::new();
@@ -25,8 +25,8 @@
 //! let far_away = || Instant::now() + Duration::from_secs(60); // `wait` always returns by the call's deadline
 //! let Some(Ok(Answer::Connected(client))) = waiter.wait(far_away()) else { return Ok(()) };
 //!
-//! let ask = Ask::Get { key: "greeting".into(), without_values: false };
-//! client.default_bucket().ask(ask, &CallOptions::default(), 1, &waiter)?;
+//! let get = Request::Get { key: "greeting".into(), without_values: false };
+//! client.default_bucket().call(get, &CallOptions::default(), 1, &waiter)?;
 //! if let Some(answer) = waiter.wait(far_away()) {
 //!     println!("{:?}", answer?);
 //! }
@@ -35,10 +35,10 @@
 //! ```
 
 mod adapters;
-mod ask;
 mod batch;
 mod buckets;
 mod call;
+mod dispatch;
 mod events;
 mod groups;
 pub mod log;
@@ -49,15 +49,15 @@ mod tasks;
 mod waiter;
 
 use std::{
-    sync::{Arc, Weak},
+    sync::Weak,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use dynamo::layout::{Level, NodeIndex};
+use dynamo::layout::NodeIndex;
 
 use crate::{
-    Client, Completer, Consistency, Error, Explanation, Lookup, Merged, Scanned, Stats, Stored, Updated,
+    Client, Completer, Consistency, Error, Explanation, Lookup, Page, Scanned, Stats, Stored, Updated,
     types::{self, Kind},
 };
 
@@ -75,7 +75,7 @@ pub use buckets::BucketCall;
 pub use call::{Ticket, connect};
 pub use groups::GroupCall;
 pub use outbox::Outbox;
-pub use pages::{ScanOptions, ScanPages, ScanRange, WatchOptions, cursor};
+pub use pages::{ScanOptions, ScanPages, WatchOptions, cursor};
 pub use request::{LockCall, Request};
 pub use waiter::Waiter;
 
@@ -107,133 +107,54 @@ pub fn view_siblings(values: &[Bytes]) -> Option<(Kind, Vec<Bytes>)> {
     Some((Kind::of(kind), types::flatten(state.value(kind))))
 }
 
-/// Options for one call. A field that is `None` or 0 uses the bucket's default.
+/// Options for one call. Whatever is not set has the bucket's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallOptions {
-    /// The consistency level: how many replicas must answer.
-    pub level: Option<Level>,
-    /// The number of replicas that must answer a read. Overrides the consistency level's count.
-    pub r: u8,
-    /// The number of replicas that must have a write on disk. Overrides the consistency level's count.
-    pub w: u8,
-    /// Uses only the first `n` owners of a key.
-    pub n: u8,
+    /// The consistency level and the numbers of replicas.
+    pub consistency: Consistency,
     /// The timeout for the whole call, including retries.
     pub timeout: Option<Duration>,
 }
 
 impl CallOptions {
-    /// Sets the consistency level to `atomic`. See [`Get::atomic`](crate::Get::atomic).
-    #[must_use]
-    pub fn atomic(self) -> Self {
-        self.with(Consistency::set_atomic)
+    /// Combines a level, such as [`Consistency::ATOMIC`], with the counts `r`, `w` and `n`, of which 0 sets nothing.
+    pub fn new(level: Consistency, [r, w, n]: [u8; 3], timeout: Option<Duration>) -> Self {
+        let mut consistency = Consistency { n, ..level };
+        consistency.set_r(r);
+        consistency.set_w(w);
+        Self { consistency, timeout }
     }
-
-    /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
-    #[must_use]
-    pub fn each_quorum(self) -> Self {
-        self.with(Consistency::set_each_quorum)
-    }
-
-    fn consistency(&self) -> Consistency {
-        Consistency { level: self.level, r: self.r, w: self.w, n: self.n }
-    }
-
-    fn with(self, change: fn(&mut Consistency)) -> Self {
-        let mut consistency = self.consistency();
-        change(&mut consistency);
-        Self { level: consistency.level, r: consistency.r, w: consistency.w, ..self }
-    }
-}
-
-/// A call to make.
-#[derive(Clone)]
-pub enum Ask {
-    /// Read a key: [`Answer::Read`].
-    Get {
-        /// The key.
-        key: Bytes,
-        /// Omits the values and returns only their lengths, their clocks and the context.
-        without_values: bool,
-    },
-    /// Check whether a key has a value: [`Answer::Exists`].
-    Exists {
-        /// The key.
-        key: Bytes,
-    },
-    /// Write a value: [`Answer::Stored`].
-    Put(PutEntry),
-    /// Acquire a [`Lock`](crate::Lock), waiting up to this long, or renew it if the entry carries the lock's context:
-    /// [`Answer::Stored`]. Unlike [`Request::Lock`], this leaves ordering and cancellation to the caller.
-    Hold(PutEntry, Duration),
-    /// Write a value to a strong bucket if the current value equals the given bytes: [`Answer::Stored`].
-    CompareAndSet(PutEntry, Bytes),
-    /// Increment a counter in a strong bucket: [`Answer::Values`], with the result as decimal text.
-    Increment(Bytes, i64),
-    /// Delete a key: [`Answer::Stored`].
-    Delete(DeleteEntry),
-    /// Read many keys: [`Answer::Reads`].
-    GetMany {
-        /// The keys.
-        keys: Vec<Bytes>,
-    },
-    /// Write many values: [`Answer::Writes`].
-    PutMany {
-        /// The entries to write.
-        entries: Vec<PutEntry>,
-    },
-    /// Delete many keys: [`Answer::Writes`].
-    DeleteMany {
-        /// The entries to delete.
-        entries: Vec<DeleteEntry>,
-    },
-    /// Start a round of an update: [`Answer::Values`], which the caller merges.
-    UpdateRead(Arc<Update>),
-    /// Finish the round by writing the merged value: [`Answer::Updated`]. `None` means that another round is needed.
-    UpdateWrite(Arc<Update>, Merged),
-    /// Read the next page of a scan or a watch: [`Answer::Page`]. Request only one page at a time.
-    ScanPage(Arc<ScanPages>),
-    /// Look up a key's partition and owners: [`Answer::Explanation`].
-    Explain {
-        /// The key.
-        key: Bytes,
-    },
-    /// Get the client's statistics: [`Answer::Stats`].
-    Stats,
-    /// Measure the round-trip time to each node: [`Answer::Pings`].
-    Ping,
-    /// Stop accepting calls, wait for those in flight, and close the connections: [`Answer::Closed`], which is
-    /// delivered after all other answers.
-    Close,
 }
 
 /// The result of a call.
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// The result of [`Ask::Get`].
+    /// The result of [`Request::Get`].
     Read(Lookup),
-    /// The result of [`Ask::Exists`].
+    /// The result of [`Request::Exists`].
     Exists(bool),
-    /// The result of [`Ask::Put`], [`Ask::Hold`], [`Ask::CompareAndSet`] or [`Ask::Delete`].
+    /// The result of [`Request::Put`], [`Request::CompareAndSet`] or [`Request::Delete`].
     Stored(Stored),
-    /// The result of [`Ask::GetMany`]: one item per key, in input order.
+    /// The result of [`Request::GetMany`]: one item per key, in input order.
     Reads(Vec<Result<Lookup, Error>>),
-    /// The result of [`Ask::PutMany`] or [`Ask::DeleteMany`]: one item per entry, in input order.
+    /// The result of [`Request::PutMany`] or [`Request::DeleteMany`]: one item per entry, in input order.
     Writes(Vec<Result<Stored, Error>>),
-    /// The result of [`Ask::UpdateRead`]: empty if the key is absent, several values after concurrent writes. For
-    /// [`Ask::Increment`], exactly one value.
+    /// The result of [`Request::UpdateRead`]: empty if the key is absent, several values after concurrent writes. For
+    /// [`Request::Increment`], exactly one value.
     Values(Vec<Bytes>),
-    /// The result of [`Ask::UpdateWrite`]. `None` means that another writer got there first: read and merge again.
+    /// The result of [`Request::UpdateWrite`]. `None` means that another writer got there first: read and merge again.
     Updated(Option<Updated>),
-    /// The result of [`Ask::ScanPage`], where an empty page marks the end of a scan, or of [`Request::List`].
+    /// The result of [`Request::ScanPage`], where an empty page marks the end of a scan.
     Page(Vec<Scanned>),
-    /// The result of [`Ask::Explain`].
+    /// The result of [`Request::List`].
+    List(Page),
+    /// The result of [`Request::Explain`].
     Explanation(Box<Explanation>),
-    /// The result of [`Ask::Stats`].
+    /// The result of [`Request::Stats`].
     Stats(Box<Stats>),
-    /// The result of [`Ask::Ping`].
+    /// The result of [`Request::Ping`].
     Pings(Vec<Pinged>),
-    /// The result of [`Ask::Close`].
+    /// The result of [`Request::Close`].
     Closed,
     /// The result of [`connect`].
     Connected(Client),

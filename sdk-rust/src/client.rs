@@ -9,8 +9,8 @@ use std::{
 use dynamo::{
     ident::OpId,
     layout::{Layout, NodeIndex},
-    operation::{self, Basis, Reply},
-    released::{self, Action, Operation},
+    operation::{Action, Basis, Operation, Reply},
+    reserved,
 };
 use schema::convert::Status;
 
@@ -248,9 +248,8 @@ impl Client {
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
         if let Action::Put { basis: Basis::Context(context), .. } = &operation.action {
-            released::check_context(context).map_err(Error::from_failure)?;
+            reserved::check_context(context).map_err(Error::from_failure)?;
         }
-        let operation = operation.into();
         // The bucket's level overrides the client's, except for these two levels, which a bucket can't have.
         let level = Some(self.shared().config.level).filter(|level| level.is_atomic() || level.is_each_quorum());
         self.bucket.handle().submit_as(
@@ -265,12 +264,9 @@ impl Client {
 
     /// Like [`Client::submit`], as a future with the client's timeout. For load generators.
     #[doc(hidden)]
-    pub fn execute<O: Into<operation::Operation>>(
-        &self,
-        operation: O,
-    ) -> impl Future<Output = Result<Reply, Error>> + use<O> {
+    pub fn execute(&self, operation: Operation) -> impl Future<Output = Result<Reply, Error>> + use<> {
         let deadline = deadline::after(self.shared().config.timeout);
-        Request::with_deadline(Arc::clone(self.bucket.handle()), operation.into(), deadline, Defaults::default())
+        Request::with_deadline(Arc::clone(self.bucket.handle()), operation, deadline, Defaults::default())
     }
 
     /// Cancels a pending operation. Its completer is not called, unless that call is already in progress. A write that

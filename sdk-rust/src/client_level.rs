@@ -7,7 +7,7 @@
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level, bucket_of},
-    operation::{Consistency, Operation, WriteQuorum},
+    operation::Consistency,
 };
 
 /// Returns the effective consistency of a read in one bucket.
@@ -32,28 +32,15 @@ pub(crate) fn of_write(
     match overriding_bucket(client, layout, bucket) {
         None => filled(asked, client),
         Some(_) if !client.is_each_quorum() => asked,
-        // Nodes before version 0.3 refuse `each_quorum` in strong buckets, which would break a rolling upgrade.
         Some(bucket) if bucket.conflict_rule == ConflictRule::Strong => {
             if has_regions() {
-                filled(asked, Consistency::SETTLING)
+                filled(asked, Consistency::EACH_QUORUM)
             } else {
                 asked
             }
         }
         Some(bucket) => {
             filled(asked, Consistency { level: Some(covering_level(bucket.level, bucket.w, layout)), ..client })
-        }
-    }
-}
-
-/// Removes `each_quorum` from an operation in a strong bucket where it is equivalent to `quorum`, because nodes before
-/// version 0.3 reject it even there.
-pub(crate) fn spare_older_nodes(operation: &mut Operation, layout: &Layout, has_regions: bool) {
-    if str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name)) {
-        if !operation.action.is_write() {
-            operation.consistency.w = WriteQuorum::OfLevel;
-        } else if !has_regions {
-            operation.consistency = Consistency::SETTLING;
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{
     fmt, fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
 };
 
@@ -69,11 +69,7 @@ impl Credentials {
         match &self.token {
             None => Ok(Bytes::new()),
             Some(TokenSource::Text(token)) => Ok(Bytes::copy_from_slice(token.trim().as_bytes())),
-            Some(TokenSource::File(path)) => match fs::read_to_string(path) {
-                // Strip a leading byte order mark.
-                Ok(token) => Ok(Bytes::copy_from_slice(token.trim_start_matches('\u{feff}').trim().as_bytes())),
-                Err(error) => Err(Error::invalid(format!("token_file: {}: {error}; nothing was sent", path.display()))),
-            },
+            Some(TokenSource::File(path)) => read_token_file(path).map(Bytes::from),
         }
     }
 
@@ -81,6 +77,19 @@ impl Credentials {
     pub(crate) fn may_change(&self) -> bool {
         matches!(self.token, Some(TokenSource::File(_)))
     }
+}
+
+/// Returns the token in a file of UTF-8, or of UTF-16 with a byte order mark, as PowerShell 5 saves it.
+pub fn read_token_file(path: &Path) -> Result<String, Error> {
+    let refusal =
+        |cause: &dyn fmt::Display| Error::invalid(format!("token_file: {}: {cause}; nothing was sent", path.display()));
+    let bytes = fs::read(path).map_err(|error| refusal(&error))?;
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed || text.contains('\0') {
+        return Err(refusal(&"its encoding is unknown, so save it as UTF-8"));
+    }
+    // Converting a file can add a second byte order mark.
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
 impl fmt::Debug for TokenSource {
@@ -95,5 +104,33 @@ impl fmt::Debug for TokenSource {
 impl fmt::Debug for Credentials {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Credentials").field("files", &self.files).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use super::{Credentials, TokenSource};
+
+    #[test]
+    fn a_token_file_is_read_in_the_encodings_that_editors_and_shells_save() {
+        let path = env::temp_dir().join(format!("quorate-token-{}", process::id()));
+        let credentials = Credentials { token: Some(TokenSource::File(path.clone())), ..Credentials::default() };
+        let read = |file: &[u8]| {
+            fs::write(&path, file).unwrap();
+            credentials.token()
+        };
+        let utf_16 = |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+        for text in ["\u{feff}secret\r\n", "\u{feff}\u{feff}secret"] {
+            for file in [text.into(), utf_16(text, u16::to_le_bytes), utf_16(text, u16::to_be_bytes)] {
+                assert_eq!(read(&file).unwrap(), "secret", "{file:?}");
+            }
+        }
+        assert_eq!(read(b" secret\n").unwrap(), "secret");
+        for file in [b"s\xe9cret".to_vec(), utf_16("secret", u16::to_le_bytes)] {
+            assert!(read(&file).unwrap_err().message().contains("save it as UTF-8"), "{file:?}");
+        }
+        fs::remove_file(path).unwrap();
     }
 }

@@ -328,16 +328,6 @@ impl Driver {
                 let wall_ms = connection.hello.header.wall_ms;
                 self.shared.saw_value_limit(limits.value_bytes_max);
                 self.input(|engine, now| engine.note_distance(now, link, connection.hello.header.distance_ms));
-                if connection
-                    .hello
-                    .versions
-                    .is_none_or(|versions| versions.prepared < dynamo::upgrade::Feature::Stamps.since())
-                {
-                    self.shared.saw_no_increments(false);
-                }
-                if connection.hello.versions.is_none_or(|it| it.cluster < dynamo::upgrade::Feature::Bounds.since()) {
-                    self.shared.saw_no_increments(true);
-                }
                 self.connections.borrow_mut().insert(link, connection);
                 self.input(|engine, now| {
                     engine.channels.insert(link, channel);

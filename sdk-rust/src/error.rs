@@ -196,19 +196,6 @@ impl Error {
         Self::InvalidRequest(Details::new("unsupported", false, message))
     }
 
-    /// The error when a node runs a release that does not support groups.
-    pub(crate) fn no_groups() -> Self {
-        Self::unsupported(
-            "a node is too old to support groups; nothing was done. Upgrade every node, then run `quorate upgrade finalize`",
-        )
-    }
-
-    /// A node's error for a request about a group. The client has checked the names, so a node that refuses the stored
-    /// bucket name predates groups.
-    pub(crate) fn for_group(self) -> Self {
-        if self.code() == "invalid_request" && self.message().starts_with("bucket:") { Self::no_groups() } else { self }
-    }
-
     pub(crate) fn of_names(error: NameError) -> Self {
         let message = format!("{error}; nothing was sent");
         if error.is_too_large() { Self::too_large(message) } else { Self::invalid(message) }
@@ -229,7 +216,7 @@ impl Error {
     /// Converts an error returned by a node.
     #[doc(hidden)]
     pub fn from_failure(failure: Failure) -> Self {
-        // Released nodes have no other way to report that they do not support an operation.
+        // This is how a node of the previous release refuses an operation that it does not know.
         if failure.code == ErrorCode::InvalidRequest && failure.message.starts_with("operation: kind ") {
             return Self::unsupported(
                 "the node is too old for this operation; nothing was done. Upgrade the cluster and run `quorate \

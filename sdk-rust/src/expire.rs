@@ -23,8 +23,8 @@ impl Bucket {
     /// Extending or removing a TTL is a [`touch`](Bucket::touch). Setting or shortening one is a write:
     ///
     /// * In a strong bucket, and for a counter, set or map, concurrent writes keep their effect.
-    /// * For other values, it needs cluster version 4, and a concurrent put or delete still replaces the value. A key
-    ///   with siblings fails with [`Error::Siblings`].
+    /// * For other values, a concurrent put or delete still replaces the value. A key with siblings fails with
+    ///   [`Error::Siblings`].
     pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
         self.start_expire(key.into_bytes(), ttl).await
     }
@@ -98,14 +98,7 @@ impl Bucket {
         }
         let condition = token::undelete(Undelete::Current, found.siblings()[0].clock);
         let put = Action::put(found.value()?.clone(), Basis::Context(condition), request::ttl_ms(ttl));
-        match self.write_ttl(key, put, until).await {
-            // Before cluster version 4, nodes mistake the condition for a foreign context.
-            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => Err(Error::invalid(
-                "setting or shortening the TTL of a plain value needs cluster version 4; nothing was written. Finalize \
-                 the upgrade, or put the value with a TTL",
-            )),
-            outcome => outcome,
-        }
+        self.write_ttl(key, put, until).await
     }
 
     async fn write_ttl(&self, key: &Bytes, action: Action, until: Instant) -> Result<bool, Error> {

@@ -140,10 +140,6 @@ impl Route<'_> {
                 client_level::of_read(asked, level, &layout, bucket)
             };
         }
-        if operation.consistency == Consistency::EACH_QUORUM {
-            let (layout, rules) = shared.layout_and_rules();
-            client_level::spare_older_nodes(&mut operation, &layout, rules.is_linked);
-        }
         if session.is_none() && !shared.has_recent_reads() {
             return shared.submit(operation, deadline, trace, token, completer);
         }

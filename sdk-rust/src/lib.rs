@@ -77,7 +77,6 @@ mod lock;
 pub mod machine;
 mod many;
 mod node;
-mod object;
 mod open_calls;
 pub mod operators;
 mod random;
@@ -110,6 +109,8 @@ pub use bytes_in::IntoBytes;
 pub use client::Client;
 pub use codec::{Codec, TypedBucket};
 pub use context::Context;
+#[doc(hidden)]
+pub use credentials::read_token_file;
 pub use driver::jobs::NodeStats;
 pub use entry::{DeleteEntry, PutEntry};
 pub use error::{Details, Error};
@@ -120,7 +121,6 @@ pub use list::{List, Page};
 pub use lock::{Lock, LockRequest};
 pub use many::{Batch, BatchError};
 pub use node::{Held, Hint, Inspection, Node};
-pub use object::Object;
 pub use ranking::{Ranking, RankingPage};
 pub use request::{Delete, Exists, Get, Put, Touch};
 pub use scan::{Scan, Scanned};
@@ -137,9 +137,8 @@ pub use dynamo::{
     hlc,
     ident::{Id, KeyName, NodeId, OpId},
     layout::{ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
-    operation::{Address, Basis, Outcome, Receipt, Reply, Sibling},
-    released::{Action, Consistency, Operation},
+    operation::{Action, Address, Basis, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
     segment::{InvalidSegment, Segment},
-    version::{Actor, CausalContext, Content, Dot, Version},
+    version::{Actor, CausalContext, Content, Dot, Object, Version},
 };
 pub use schema::convert::{Counter, HintBacklog, PeerCount, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};

@@ -75,17 +75,6 @@ impl Bucket {
         LockRequest { bucket: self.clone(), entry, wait: Duration::ZERO, auto_renew: false }
     }
 
-    /// Acquires a lock within `wait`, or renews it if the entry has its context. For callers that keep the context
-    /// themselves.
-    pub(crate) async fn hold(&self, entry: PutEntry, wait: Duration) -> Result<Stored, Error> {
-        if entry.context.is_some() {
-            acquire::ttl_of(&entry)?;
-            return acquire::renew(self, entry, deadline::after(wait.max(self.defaults().timeout))).await;
-        }
-        let request = LockRequest { bucket: self.clone(), entry, wait, auto_renew: false };
-        request.acquire().await.map(|(_, stored)| stored)
-    }
-
     /// Closes the client once its lock tasks have finished their writes, which takes at most one timeout. Closing
     /// immediately would leak a lock whose request had just been cancelled.
     pub(crate) fn close_client(&self) {
@@ -142,14 +131,6 @@ impl LockRequest {
         bucket.handle().shared.queues[0].push_job(Box::new(move |_| drop(spawn_local(task.run(wait)))));
         LockHandle { bucket, commands, state }
     }
-
-    async fn acquire(self) -> Result<(LockHandle, Stored), Error> {
-        let handle = self.begin();
-        let mut guard = AbandonOnDrop(Some(handle.clone()));
-        let stored = handle.acquired().await?;
-        guard.0 = None;
-        Ok((handle, stored))
-    }
 }
 
 impl IntoFuture for LockRequest {
@@ -158,7 +139,13 @@ impl IntoFuture for LockRequest {
 
     fn into_future(self) -> Self::IntoFuture {
         let key = self.entry.key.clone();
-        Box::pin(async move { self.acquire().await.map(|(handle, stored)| Lock { handle, key, token: stored.clock }) })
+        Box::pin(async move {
+            let handle = self.begin();
+            let mut guard = AbandonOnDrop(Some(handle.clone()));
+            let token = handle.acquired().await?.clock;
+            guard.0 = None;
+            Ok(Lock { handle, key, token })
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use dynamo::{
     record,
     staging::Change,
     upgrade::ClusterVersion,
+    version::Object,
 };
 use schema::bucket_options::{OptionsReply, OptionsRequest};
 use schema::convert::{
@@ -23,7 +24,6 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Client, Error, IntoBytes, deadline,
     driver::{Driver, jobs::connection_lost},
-    object::Object,
 };
 
 /// A handle for administering one node, created by [`Client::node`].
@@ -265,7 +265,7 @@ impl Node {
     }
 
     /// Sets whether a user must present a token or may also authenticate with a client certificate. Returns all
-    /// token-only users. Requires cluster version 3.
+    /// token-only users.
     pub async fn set_token_only(&self, user: &str, is_token_only: bool) -> Result<Vec<String>, Error> {
         let change = convert::TokenOnly { user: user.to_owned(), is_token_only };
         admin_call!(self, users_request => convert::TokenOnly::decode_names, |wire| change.encode(wire))
@@ -381,7 +381,7 @@ impl Node {
     }
 }
 
-/// The error for a call without a reply. A node of the first release responds to an unknown method with an exception.
+/// The error for a call without a reply. A node of the previous release responds to an unknown method with an exception.
 fn unanswered(error: capnp::Error) -> Error {
     if error.kind != capnp::ErrorKind::Unimplemented {
         return connection_lost(error);
@@ -397,9 +397,7 @@ impl Held {
             convert::InspectedRecord::Absent => Self::Absent,
             convert::InspectedRecord::Corrupt => Self::Corrupt,
             convert::InspectedRecord::Record(bytes) => match record::decode(&StoreKey(address.store_key.0), &bytes) {
-                Ok(record) if record.is_of(address) => {
-                    Self::Object { object: Object::of(record.object), digest: record.digest }
-                }
+                Ok(record) if record.is_of(address) => Self::Object { object: record.object, digest: record.digest },
                 Ok(_) | Err(_) => Self::Corrupt,
             },
         }

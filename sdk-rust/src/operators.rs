@@ -13,19 +13,3 @@ pub use schema::convert::{
     JsonMethod, LoadRange, NodeOverview, PlanNode, PlanReport, ReapCheck, SetBucket, StagedPlan, TokenEntry, Transfer,
     Transfers, UserEntry, Users, UsersRequest,
 };
-
-/// The former name of [`CommitRequest`].
-#[deprecated(note = "use `CommitRequest`")]
-pub type Commit = CommitRequest;
-
-/// The former name of [`CommitResult`].
-#[deprecated(note = "use `CommitResult`")]
-pub type Decision = CommitResult;
-
-/// The former name of [`LoadRange`].
-#[deprecated(note = "use `LoadRange`")]
-pub type Extremes = LoadRange;
-
-/// The former name of [`StagedPlan`].
-#[deprecated(note = "use `StagedPlan`")]
-pub type Staging = StagedPlan;

@@ -17,7 +17,7 @@ use dynamo::{
     ident::{OpId, idempotency::IdempotencyKey},
     layout::Level,
     operation::{Action, Address, Basis, Consistency, Operation, Reply, TTL_IS_CLOCK_FROM},
-    released,
+    reserved,
 };
 use schema::convert::TraceContext;
 
@@ -367,12 +367,6 @@ impl Put {
     pub fn as_sibling(self) -> Self {
         self.context(Context::EMPTY)
     }
-
-    /// The former name of [`Put::as_sibling`].
-    #[deprecated(note = "use `as_sibling`")]
-    pub fn beside(self) -> Self {
-        self.as_sibling()
-    }
 }
 
 impl Update {
@@ -464,7 +458,7 @@ pub(crate) fn is_found(reply: Reply) -> Result<bool, Error> {
 
 /// Makes a write replace exactly the versions that `context` covers.
 pub(crate) fn set_context(action: &mut Action, context: Context) -> Result<(), Error> {
-    released::check_context(context.as_bytes()).map_err(Error::from_failure)?;
+    reserved::check_context(context.as_bytes()).map_err(Error::from_failure)?;
     let under = |context: Context| match context.is_empty() {
         true => Basis::Beside,
         false => Basis::Context(context.into_bytes()),

@@ -63,12 +63,10 @@ pub struct Scan {
     all_buckets: bool,
     values: bool,
     deleted: bool,
-    with_losers: bool,
     with_groups: bool,
     prefix: Bytes,
     after: String,
     limit: usize,
-    first_partition: u32,
     segment: Segment,
     consistency: Consistency,
     /// Resolves when a lazy client (one that connects on first use) has fetched its first layout.
@@ -127,12 +125,10 @@ impl Scan {
             all_buckets: false,
             values: false,
             deleted: false,
-            with_losers: false,
             with_groups: false,
             prefix: Bytes::new(),
             after: String::new(),
             limit: usize::MAX,
-            first_partition: 0,
             segment: Segment::WHOLE,
             consistency,
             connecting: None,
@@ -150,12 +146,6 @@ impl Scan {
     /// for operators.
     pub fn deleted(mut self) -> Self {
         self.deleted = true;
-        self
-    }
-
-    /// Returns the keys without reading them, including those whose values were superseded by a delete.
-    pub(crate) fn with_losers(mut self) -> Self {
-        self.with_losers = true;
         self
     }
 
@@ -188,13 +178,6 @@ impl Scan {
     /// parallel anywhere, together return every key once.
     pub fn segment(mut self, segment: Segment) -> Self {
         self.segment = segment;
-        self
-    }
-
-    /// Starts at this partition. Keys are ordered by [`Address::store_key`](crate::Address::store_key), regardless of
-    /// the number of partitions.
-    pub fn first_partition(mut self, partition: u32) -> Self {
-        self.first_partition = partition;
         self
     }
 
@@ -266,7 +249,6 @@ impl Scan {
             reading: ListingReader::new(self.bucket.clone(), only, self.values, self.consistency)?,
             consistency: self.consistency,
             deleted: self.deleted,
-            with_losers: self.with_losers,
             with_groups: self.with_groups,
             prefix: self.prefix.clone(),
             segment: self.segment,
@@ -285,7 +267,7 @@ impl Scan {
                 self.segment
             )));
         }
-        let first = self.first_partition.max(plan.partitions().start);
+        let first = plan.partitions().start;
         let listing = match after.filter(|after| plan.reading.layout.partition(&after.id()) >= first) {
             Some(after) => PartitionListing::after(&plan, after),
             None if first < plan.partitions().end => PartitionListing::new(&plan, first),
@@ -325,7 +307,6 @@ struct Plan {
     reading: ListingReader,
     consistency: Consistency,
     deleted: bool,
-    with_losers: bool,
     with_groups: bool,
     prefix: Bytes,
     segment: Segment,
@@ -365,7 +346,6 @@ impl Plan {
     async fn read(&mut self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
         let scanned = match self.deleted {
             true => keys.into_iter().filter(|key| key.siblings == 0).map(|key| Ok(key.into_scanned(None))).collect(),
-            false if self.with_losers => keys.into_iter().map(|key| Ok(key.into_scanned(None))).collect(),
             false => self.reading.read_each(keys).await,
         };
         self.left -= scanned.len();
@@ -376,7 +356,7 @@ impl Plan {
     fn reads_strong_keys(&self) -> bool {
         let ListingReader { only, layout, .. } = &self.reading;
         let has_strong = only.as_ref().map_or_else(|| layout.has_strong_bucket(), |name| layout.is_strong(name));
-        has_strong && self.reading.required() == Required::Majority && !self.deleted && !self.with_losers
+        has_strong && self.reading.required() == Required::Majority && !self.deleted
     }
 
     /// Fails unless a get in this partition finds enough nodes. That is checked again only if another node has failed.

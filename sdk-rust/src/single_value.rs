@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     ident::OpId,
-    operation::{Action, Basis, Increment, Outcome, Reply, Sibling, Waiter, inherited_expiry},
+    operation::{Action, Increment, Outcome, Reply, Sibling, Waiter},
 };
 
 use crate::{
@@ -118,38 +118,19 @@ impl Bucket {
         let increment =
             Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl, bounds, idempotency_key };
         let ttl_ms = ttl.map_or(0, request::ttl_ms);
-        if idempotency_key.is_none() && !self.handle().shared.may_have_increments(bounds.is_some()) {
-            return self.add_in_client(key, increment, ttl_ms, until);
-        }
         let action = Action::Increment { increment, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
         let (bucket, mut request) = (self.clone(), self.execute(self.operation(key.clone(), action), until));
         request.submit();
-        Box::pin(async move { bucket.finish_add(request.await, key, increment, ttl_ms, until).await })
+        Box::pin(async move { bucket.finish_add(request.await, key, until).await })
     }
 
-    async fn finish_add(
-        &self,
-        result: Result<Reply, Error>,
-        key: Bytes,
-        increment: Increment,
-        ttl_ms: u64,
-        until: Instant,
-    ) -> Result<i64, Error> {
-        // The fallback could not remember an idempotency key.
-        let may_be_too_old = increment.idempotency_key.is_none() && self.handle().shared.has_lacked_increments();
+    async fn finish_add(&self, result: Result<Reply, Error>, key: Bytes, until: Instant) -> Result<i64, Error> {
         match result {
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
                 let sum = siblings.first().and_then(|sum| str::from_utf8(&sum.value).ok()?.parse().ok());
                 sum.ok_or_else(|| Error::internal("a node's reply to an increment is not a number").with_doubt(true))
             }
             Ok(_) => Err(Error::internal("a node's reply to an increment has no result").with_doubt(true)),
-            // The cluster is older than version 3, or 4 with bounds. If the stored value caused the error instead, the
-            // fallback fails for the same reason.
-            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() && may_be_too_old => {
-                let sum = self.add_in_client(key, increment, ttl_ms, until).await?;
-                self.handle().shared.saw_no_increments(increment.bounds.is_some());
-                Ok(sum)
-            }
             Err(error @ Error::InvalidRequest(_)) if !error.maybe_applied() && !self.is_strong() => {
                 let read = self.execute(self.operation(key, Action::Get { without_values: true }), until).await?;
                 self.check_strong(read.receipt.epoch, until).await.and(Err(error))
@@ -158,23 +139,6 @@ impl Bucket {
             Err(error) if error.maybe_applied() => Err(undecided(error)),
             Err(error) => Err(error),
         }
-    }
-
-    fn add_in_client(&self, key: Bytes, increment: Increment, ttl_ms: u64, until: Instant) -> Started<i64> {
-        self.read_then(key.clone(), false, until, move |bucket, seen| async move {
-            bucket.check_strong(seen.receipt().epoch, until).await?;
-            let mut total = None;
-            let add = |seen: Option<&Sibling>| {
-                let sum = increment.apply(seen.map(|seen| &*seen.value)).map_err(Error::from_failure);
-                total = sum.as_ref().ok().copied();
-                let kept = seen.filter(|_| !increment.resets_ttl).map(|seen| inherited_expiry(seen.expires));
-                Ok(Action::put(Bytes::from(sum?.to_string()), Basis::Local, kept.unwrap_or(ttl_ms)))
-            };
-            match bucket.replace(key, Some(seen), until, add).await {
-                Err(error) if total.is_some() && increment.bounds.is_some() => Err(undecided(error)),
-                written => written.map(|_| total.unwrap_or_default()),
-            }
-        })
     }
 
     /// Writes an entry if its key has no value and no other waiter has waited longer. A conflict says when to try again.

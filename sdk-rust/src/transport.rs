@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::ident::NodeId;
+use dynamo::{ident::NodeId, upgrade::ClusterVersion};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
     admin_capnp::admin,
@@ -32,8 +32,6 @@ pub(crate) struct Channel {
     pub(crate) execute: Method,
     /// The RPCs in flight, each tagged with its call number, its number of operations, and when it was sent.
     pub(crate) calls: DirectCalls<(u64, usize, Instant)>,
-    /// Whether the node's replies carry the cluster's time.
-    pub(crate) has_cluster_time: bool,
 }
 
 /// A new connection, its channel, and the channel's answers that the I/O thread reads.
@@ -43,8 +41,7 @@ pub(crate) type Opened = (Connection, Channel, DirectAnswers);
 pub(crate) struct Connection {
     pub(crate) node: node::Client,
     pub(crate) kv: kv::Client,
-    /// The admin interface; `None` if the node is too old to have it.
-    pub(crate) admin: Option<admin::Client>,
+    pub(crate) admin: admin::Client,
     pub(crate) hello: HelloReply,
     handle: CloseOnDrop,
 }
@@ -144,20 +141,17 @@ async fn open(caller: Caller<'_>, address: &str, resolved: &[SocketAddr], budget
     let response = request.send().promise.await.map_err(unusable)?;
     let reply = response.get().and_then(|results| results.get_reply()).map_err(unusable)?;
     let hello = HelloReply::decode(reply).map_err(Error::from_failure)?;
-    // Releases that report no system clock do not correct their time either.
-    let has_cluster_time = reply.get_system_ms() > 0;
-    if has_cluster_time {
-        caller.clock.note(sent, hello.header.wall_ms);
-    }
+    check_release(&hello, reply.get_system_ms(), address)?;
+    caller.clock.note(sent, hello.header.wall_ms);
     let kv = reply.get_kv().map_err(unusable)?;
-    let admin = if reply.has_admin() { Some(reply.get_admin().map_err(unusable)?) } else { None };
+    let admin = reply.get_admin().map_err(unusable)?;
     let import = handle
         .0
         .import_id(&kv.client, |results| results.get_as::<node::hello_results::Reader<'_>>()?.get_reply()?.get_kv())
         .ok_or_else(|| Error::connection(format!("{address}: the node does not host the key-value interface")))?;
     let (interface, ordinal) = schema::KV_EXECUTE;
     let execute = Method { import, interface, ordinal };
-    Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls, has_cluster_time }, answers))
+    Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls }, answers))
 }
 
 pub(crate) fn unresolved(address: &str, error: &io::Error) -> Error {
@@ -167,6 +161,21 @@ pub(crate) fn unresolved(address: &str, error: &io::Error) -> Error {
 /// The only error of this kind: callers may retry it.
 fn no_answer(address: &str, limit: Duration) -> Error {
     Error::timeout(format!("{address}: no answer within {limit:?}"))
+}
+
+/// Refuses a node that would ignore parts of the client's requests. Only releases from 0.4.0 on report `system_ms`.
+///
+/// The test is on the prepared version, because the cluster version of a new ring takes a moment to reach it.
+fn check_release(hello: &HelloReply, system_ms: u64, address: &str) -> Result<(), Error> {
+    let remedy = match hello.versions {
+        Some(versions) if system_ms > 0 && versions.prepared >= ClusterVersion::FENCES => return Ok(()),
+        Some(_) if system_ms > 0 => "Run `quorate upgrade finalize` with the command of release 0.4.0",
+        _ => "Upgrade the cluster",
+    };
+    Err(Error::unsupported(format!(
+        "{address}: this client needs nodes of release 0.4.0 or later, at cluster version 4 or later; nothing was sent. \
+         {remedy}, or use an older client"
+    )))
 }
 
 fn check(hello: &HelloReply, expected: Option<Expected>, address: &str) -> Result<(), Error> {

@@ -45,6 +45,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "bytes",
             "capnp",
             "capnp-rpc",
+            "encoding_rs",
             "futures-util",
             "getrandom",
             "percent-encoding",

@@ -9,10 +9,13 @@ use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Level, NodeIndex, View},
-    operation::{self, Address, Basis, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling, StaleStamp},
+    operation::{
+        Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling,
+        StaleStamp,
+    },
     peer::{TreePath, TreeSum},
     reap::{self, Mark, Notes},
-    released::{Action, Consistency},
+    reserved::WireAction,
     version::{Actor, Dot},
 };
 
@@ -171,12 +174,12 @@ variants!(Phase { 0 Joining, 1 Draining, 2 Leaving, 3 Preparing, 4 Promoting, 5 
 variants!(Level { 0 One, 1 Available, 2 Quorum, 3 All });
 variants!(ConflictRule { 0 Siblings, 1 LastWriterWins, 2 Strong });
 variants!(Basis { 0 Local, 1 Beside, 2 Context(context) });
-variants!(Action {
+variants!(WireAction {
     0 Get { without_values },
     1 Put { value, hash, basis, op_id, seen_clock, ttl_ms },
     2 Delete { basis, op_id, seen_clock },
 });
-converted!(operation::Action as Action, |action| action.clone().into(), |action| Some(action.into()));
+converted!(Action as WireAction, |action| action.clone().into(), |action| Some(action.into()));
 variants!(Outcome {
     0 Found { siblings, context }, 1 NotFound { context }, 2 Stored { context, siblings, clock }, 3 Failed(failure),
 });
@@ -198,8 +201,12 @@ structure!(TreeSum { count, sum });
 structure!(Mark { process, count });
 structure!(Sender { id, epoch, mark });
 structure!(BucketProperties { level, r, w, conflict_rule });
-structure!(Consistency { level, r, w, n });
-converted!(operation::Consistency as Consistency, |asked| (*asked).into(), |asked| Some(asked.into()));
+converted!(Consistency as (Option<Level>, [u8; 3]), |it| (it.level, [it.r.into(), it.w.into(), it.n]), |(
+    level,
+    [r, w, n],
+)| {
+    Some(Self { level, r: r.into(), w: w.into(), n, is_for_update: false })
+});
 structure!(Operation { address, consistency, action });
 structure!(Sibling { value, value_bytes, clock, hash, expires });
 structure!(Receipt { answered, epoch, need, durable, stand_ins, repaired, replicas });

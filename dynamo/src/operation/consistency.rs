@@ -27,7 +27,7 @@ pub enum ReadQuorum {
     /// The result is on a majority of the owners before the reply, so that no later read returns anything older.
     Atomic,
     /// In a strong bucket: run a round even if the owners agree, so that no earlier proposal can be chosen later. For
-    /// watches. On a write it means `each_quorum`, in a form that nodes before version 0.3 ignore instead of refusing.
+    /// watches. On a write it means `each_quorum`, as clients of release 0.4.0 send it.
     Settling,
 }
 
@@ -79,8 +79,7 @@ impl Consistency {
     /// A settling read of a strong key.
     pub const SETTLING: Self = Self { r: ReadQuorum::Settling, ..Self::QUORUM };
 
-    /// A get that first fetches its key from the other regions, at `quorum` or `all`. For sessions. Nodes before
-    /// version 0.3 refuse it.
+    /// A get that first fetches its key from the other regions, at `quorum` or `all`. For sessions.
     pub fn in_all_regions(level: Level) -> Self {
         Self { level: Some(level), r: ReadQuorum::Settling, ..Self::EACH_QUORUM }
     }

@@ -6,7 +6,7 @@ use dynamo::{
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, idempotency::IdempotencyKey, is_stored_name},
     layout::NodeIndex,
     operation::{Action, Address, Basis, Consistency, Failure, Increment, Operation, Waiter},
-    released, token,
+    reserved, token,
 };
 
 use super::{
@@ -229,7 +229,7 @@ pub fn operation_bytes(operation: &Operation) -> usize {
     let context = match &operation.action {
         Action::Get { .. } => 0,
         Action::Put { basis, .. } | Action::Delete { basis, .. } => token::of(basis).len(),
-        // Older nodes count the reserved contexts of `dynamo::released` towards the limit.
+        // Older nodes count the reserved contexts of `dynamo::reserved` towards the limit.
         Action::PutIfAbsent { waiter, .. } => waiter.map_or(1, |_| 18),
         Action::Increment { .. } => 19,
         Action::Update { .. } | Action::Touch { .. } => 2,
@@ -498,7 +498,7 @@ impl Reading {
                 let context = self.bytes("context", context, CONTEXT_BYTES_MAX)?;
                 // Nodes forward the reaper's deletes to each other.
                 if token::expiry_of(self.gather.get(context)).is_none() {
-                    released::check_context(self.gather.get(context))?;
+                    reserved::check_context(self.gather.get(context))?;
                 }
                 Ok(Some(context))
             }

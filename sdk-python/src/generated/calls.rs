@@ -55,7 +55,7 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let key = argument::data(key, "key")?;
-                let request = Ask::Exists { key };
+                let request = Request::Exists { key };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -98,7 +98,7 @@ macro_rules! with_calls {
                 let key = argument::data(key, "key")?;
                 let value = this.get().0.format().encode(value, "value")?;
                 let ttl = argument::duration(ttl, "ttl")?;
-                let request = Ask::CompareAndSet(PutEntry { key, value, context: None, ttl }, this.get().0.format().encode(expected, "expected")?);
+                let request = Request::CompareAndSet(PutEntry { key, value, context: None, ttl }, this.get().0.format().encode(expected, "expected")?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -122,7 +122,7 @@ macro_rules! with_calls {
                 let maximum = maximum.map(|bound| argument::integer(bound, "maximum")).transpose()?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let idempotency_key = idempotency_key.map(|key| argument::data(key, "idempotency_key")).transpose()?;
-                let request = Request::IncrementWithin { key, by, bounds: (minimum, maximum), ttl_if_new: ttl, bucket_ttl: None, magnitude_max: None }.once(idempotency_key);
+                let request = Request::Increment { key, by, bounds: (minimum, maximum), ttl_if_new: ttl, bucket_ttl: None, magnitude_max: None }.once(idempotency_key);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -173,7 +173,7 @@ macro_rules! with_calls {
                 let options = argument::options(level, None, w, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let context = argument::context(context)?;
-                let request = Ask::Delete(DeleteEntry { key, context });
+                let request = Request::Delete(DeleteEntry { key, context });
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -191,7 +191,7 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let keys = argument::keys(keys)?;
-                let request = Ask::GetMany { keys: keys.clone() };
+                let request = Request::GetMany { keys: keys.clone() };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Reads(keys, return_errors)))
             }
 
@@ -210,7 +210,7 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
-                let request = Ask::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
+                let request = Request::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Writes(return_errors)))
             }
 
@@ -228,7 +228,7 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let keys = argument::delete_entries(keys)?;
-                let request = Ask::DeleteMany { entries: keys };
+                let request = Request::DeleteMany { entries: keys };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Writes(return_errors)))
             }
 
@@ -260,7 +260,7 @@ macro_rules! with_calls {
                     (list.limit, list.reverse, list.values) = (limit, reverse, values);
                     Request::List(list)
                 };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Page))
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (key, kind, edits, ttl, idempotency_key, level, timeout, /))]
@@ -586,7 +586,7 @@ macro_rules! with_calls {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
-                let request = Ask::UpdateRead(Arc::clone(update.0.here()?));
+                let request = Request::UpdateRead(Arc::clone(update.0.here()?));
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Decoded(update.1.clone())))
             }
 
@@ -601,7 +601,7 @@ macro_rules! with_calls {
                 let options = argument::options(None, None, None, None, None)?;
                 let request = {
                     let merged = crate::updated::merged(this.get().0.format(), value, &update.0.here()?.values_read())?;
-                    Ask::UpdateWrite(Arc::clone(update.0.here()?), merged)
+                    Request::UpdateWrite(Arc::clone(update.0.here()?), merged)
                 };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Decoded(update.1.clone())))
             }
@@ -614,7 +614,7 @@ macro_rules! with_calls {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
-                let request = Ask::ScanPage(Arc::clone(pages.0.here()?));
+                let request = Request::ScanPage(Arc::clone(pages.0.here()?));
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -711,7 +711,7 @@ macro_rules! with_calls {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let key = argument::data(key, "key")?;
-                let request = Ask::Explain { key };
+                let request = Request::Explain { key };
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -721,7 +721,7 @@ macro_rules! with_calls {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
-                let request = Ask::Stats;
+                let request = Request::Stats;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -731,7 +731,7 @@ macro_rules! with_calls {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
-                let request = Ask::Ping;
+                let request = Request::Ping;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
@@ -741,7 +741,7 @@ macro_rules! with_calls {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
-                let request = Ask::Close;
+                let request = Request::Close;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
         }

@@ -8,7 +8,7 @@ use std::{
 
 use dynamo::operation::{Operation, Reply};
 
-use super::{Answer, Parts, Sink, Ticket, ask::CallBuilder, call::Call};
+use super::{Answer, Parts, Sink, Ticket, call::Call, dispatch::CallBuilder};
 use crate::{
     Error,
     deadline::Until,

@@ -20,12 +20,9 @@ use crate::{
 #[non_exhaustive]
 pub enum BucketCall {
     /// [`Client::ensure_bucket`]: no values. Afterward, the binding creates the handle as usual.
-    Ensure {
-        /// The conflict rule, or `None` to accept any. See [`parse_conflict_rule`](super::parse_conflict_rule).
-        conflict_rule: Option<ConflictRule>,
-        /// The default consistency level, or `None` to accept any.
-        level: Option<Level>,
-    },
+    ///
+    /// A conflict rule or level of `None` accepts any.
+    Ensure(Option<ConflictRule>, Option<Level>, OptionChange),
     /// [`Client::buckets`], on any bucket: one value, a JSON array of objects such as
     /// `{"name":"carts","conflict_rule":"last-writer-wins","level":"quorum","r":0,"w":0}`. `max_bytes`, `when_full` and
     /// `compression` are present unless they have their defaults.
@@ -34,12 +31,10 @@ pub enum BucketCall {
     Empty,
     /// [`Client::drop_bucket`]: no values.
     Drop,
-    /// [`Self::Ensure`] with storage options.
-    EnsureWith(Option<ConflictRule>, Option<Level>, OptionChange),
 }
 
 impl BucketCall {
-    /// Parses `max_bytes`, `when_full`, `compression`, `feed` and `deletion_protection` into [`Self::EnsureWith`].
+    /// Parses `max_bytes`, `when_full`, `compression`, `feed` and `deletion_protection` into [`Self::Ensure`].
     pub fn ensure(
         rule: Option<ConflictRule>,
         level: Option<Level>,
@@ -52,7 +47,7 @@ impl BucketCall {
         let feed_ms = feed_ms.map_err(|why| Error::invalid(format!("feed: {why}")))?;
         let options = OptionChange::parse(max_bytes.as_deref(), when_full.as_deref(), compression.as_deref());
         let options = options.map_err(Error::invalid)?.with_feed(feed_ms).with_deletion_protection(protection);
-        Ok(Self::EnsureWith(rule, level, options))
+        Ok(Self::Ensure(rule, level, options))
     }
 
     pub(super) async fn run(self, bucket: Bucket, limit: Option<Duration>) -> Result<Answer, Error> {
@@ -62,12 +57,7 @@ impl BucketCall {
         client.ready().await?;
         let work = async {
             match self {
-                Self::Ensure { conflict_rule, level } => {
-                    buckets::ensure(&client, name, Wanted { conflict_rule, level, ..Wanted::default() })
-                        .await
-                        .map(|()| None)
-                }
-                Self::EnsureWith(conflict_rule, level, options) => {
+                Self::Ensure(conflict_rule, level, options) => {
                     buckets::ensure(&client, name, Wanted { conflict_rule, level, options }).await.map(|()| None)
                 }
                 Self::List => {

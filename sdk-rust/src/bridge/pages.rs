@@ -9,16 +9,15 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     ident::{KeyName, item_key, items_name},
-    layout::Level,
     operation::{Receipt, Sibling, value_hash},
 };
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 
-use super::Answer;
+use super::CallOptions;
 use crate::{
-    Bucket, Change, Consistency, Context, Error, Feed, FeedChange, FeedEvent, Found, Page, Scan, Scanned, Segment,
-    Watch, deadline,
+    Bucket, Change, Consistency, Context, Error, Feed, FeedChange, FeedEvent, Found, Scan, Scanned, Segment, Watch,
+    deadline,
 };
 
 /// Maximum number of keys per page: as many as a scan reads in one batch.
@@ -28,31 +27,15 @@ const PAGE_KEYS_MAX: usize = 256;
 /// the keys. The timeout is divided equally among the steps.
 const STEPS: u32 = 3;
 
-/// Options for a scan. A field that is `None` or 0 uses the bucket's default.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Options for a scan. See the methods of [`Scan`] with the same names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanOptions {
+    /// The consistency, and the timeout for each page.
+    pub call: CallOptions,
     /// Also reads the values.
     pub values: bool,
     /// Scans all buckets.
     pub all_buckets: bool,
-    /// Returns only keys that have no live value.
-    pub deleted: bool,
-    /// The consistency level, which determines how many owners list their keys and how each key is read.
-    pub level: Option<Level>,
-    /// The number of owners to query for the key listing and for each read. Overrides the consistency level's count.
-    pub r: u8,
-    /// Reads each key from its first `n` owners only.
-    pub n: u8,
-    /// The timeout for each page.
-    pub timeout: Option<Duration>,
-    /// Starts at this partition.
-    pub first_partition: u32,
-}
-
-/// Selects the keys that a scan returns. See the methods of [`Scan`] with the same names.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ScanRange {
     /// Only keys with this prefix.
     pub prefix: Bytes,
     /// The [`Scanned::cursor`] of the last key of an earlier scan; empty to start at the beginning.
@@ -75,6 +58,10 @@ pub struct WatchOptions {
     pub since: String,
     /// Watches all buckets.
     pub all_buckets: bool,
+    /// See [`Watch::resync`].
+    pub resync: bool,
+    /// Watches only the keys of this segment (hash range).
+    pub segment: Segment,
 }
 
 /// A scan or watch in progress.
@@ -116,46 +103,42 @@ enum Changes {
 }
 
 impl Bucket {
+    /// Starts a scan on behalf of a language binding. Send [`Request::ScanPage`](super::Request::ScanPage) until a page
+    /// is empty. The timeout applies to each page. With a prefix, it applies to each request to a node, because finding
+    /// the next matching key may take many requests.
+    pub fn scan_pages(&self, options: ScanOptions) -> Arc<ScanPages> {
+        let Consistency { level, r, n, .. } = options.call.consistency;
+        let timeout = options.call.timeout.unwrap_or(self.defaults().timeout);
+        let mut scan = self.clone().timeout(timeout / STEPS).scan().n(n);
+        scan = if options.values { scan.values() } else { scan };
+        scan = if options.all_buckets { scan.all_buckets() } else { scan };
+        scan = scan.consistency(Consistency { level, r, ..Consistency::default() });
+        let timeout = if options.prefix.is_empty() { timeout } else { deadline::TIMEOUT_MAX };
+        scan = scan.segment(options.segment).prefix(options.prefix).after(&options.after);
+        scan = options.limit.into_iter().fold(scan, Scan::limit);
+        Arc::new(ScanPages::new(State::Open(Box::new(scan)), timeout, String::new()))
+    }
+
+    /// Starts a watch on behalf of a language binding. Request its pages like those of a scan.
+    pub fn watch_pages(&self, options: WatchOptions) -> Arc<ScanPages> {
+        let WatchOptions { prefix, since, all_buckets, resync, segment } = options;
+        let watch = self.watch().prefix(prefix).since(&since).of_all_buckets(all_buckets).segment(segment);
+        let watch = Changes::Watch(Box::new(watch.resync(resync)));
+        let timeout = self.defaults().timeout.saturating_mul(2) + WATCH_PAGE;
+        Arc::new(ScanPages::new(State::Watching(watch), timeout, since))
+    }
+
     /// Starts a [`Feed`] on behalf of a language binding. Its pages work like those of a watch, but a delete has no
     /// `found`, and a marker is an empty key with the marker's name as its bucket.
-    #[doc(hidden)]
     pub fn feed_pages(&self, since: String, existing: bool, segment: Segment) -> Arc<ScanPages> {
         let feed = Changes::Feed(Box::new(self.changes().since(&since).existing(existing).segment(segment)));
         let timeout = self.defaults().timeout.saturating_mul(2) + WATCH_PAGE * 2;
-        Arc::new(ScanPages::new_in(State::Watching(feed), timeout, since))
+        Arc::new(ScanPages::new(State::Watching(feed), timeout, since))
     }
 }
 
 impl ScanPages {
-    pub(super) fn new(bucket: &Bucket, options: &ScanOptions, range: ScanRange) -> Self {
-        let timeout = options.timeout.unwrap_or(bucket.defaults().timeout);
-        let mut scan =
-            bucket.clone().timeout(timeout / STEPS).scan().first_partition(options.first_partition).n(options.n);
-        scan = if options.values { scan.values() } else { scan };
-        scan = if options.all_buckets { scan.all_buckets() } else { scan };
-        scan = if options.deleted { scan.deleted() } else { scan };
-        scan = scan.consistency(Consistency { level: options.level, r: options.r, ..Consistency::default() }.into());
-        let timeout = if range.prefix.is_empty() { timeout } else { deadline::TIMEOUT_MAX };
-        scan = range
-            .limit
-            .into_iter()
-            .fold(scan.segment(range.segment).prefix(range.prefix).after(&range.after), Scan::limit);
-        Self::new_in(State::Open(Box::new(scan)), timeout, String::new())
-    }
-
-    pub(super) fn of_watch(bucket: &Bucket, options: WatchOptions, resync: bool, segment: Segment) -> Self {
-        let watch = bucket
-            .watch()
-            .prefix(options.prefix)
-            .since(&options.since)
-            .of_all_buckets(options.all_buckets)
-            .segment(segment)
-            .resync(resync);
-        let timeout = bucket.defaults().timeout.saturating_mul(2) + WATCH_PAGE;
-        Self::new_in(State::Watching(Changes::Watch(Box::new(watch))), timeout, options.since)
-    }
-
-    fn new_in(state: State, timeout: Duration, token: String) -> Self {
+    fn new(state: State, timeout: Duration, token: String) -> Self {
         let is_watch = matches!(state, State::Watching(_));
         Self {
             timeout,
@@ -336,29 +319,6 @@ pub fn cursor(KeyName { bucket, group, key }: KeyName<'_>) -> String {
         None => (bucket.to_owned(), Bytes::copy_from_slice(key)),
     };
     Scanned { bucket, key, siblings: 0, value_bytes: 0, found: None }.cursor()
-}
-
-/// [`Answer`] can't gain variants, so the next page's token follows the items, as a key without a bucket.
-impl From<Page> for Answer {
-    fn from(Page { mut items, next }: Page) -> Self {
-        let token = |next: String| Scanned {
-            bucket: String::new(),
-            key: next.into(),
-            siblings: 0,
-            value_bytes: 0,
-            found: None,
-        };
-        items.extend(next.map(token));
-        Self::Page(items)
-    }
-}
-
-/// Converts the content of any [`Answer::Page`]. Only the page of a group has a `next` token.
-impl From<Vec<Scanned>> for Page {
-    fn from(mut items: Vec<Scanned>) -> Self {
-        let token = items.pop_if(|last| last.bucket.is_empty() && !last.key.is_empty());
-        Self { items, next: token.map(|token| String::from_utf8_lossy(&token.key).into_owned()) }
-    }
 }
 
 /// Sets the state after a page, unless the stream was ended meanwhile. A scan ends if one of its pages fails, is

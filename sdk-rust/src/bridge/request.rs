@@ -1,14 +1,18 @@
-//! Defines `Request`, the extensible set of calls for language bindings. It holds the calls that [`Ask`] has no variant
-//! for: released programs match exhaustively on [`Ask`] and [`Answer`], so those enums can't gain variants.
+//! Defines [`Request`], the calls that a language binding can make.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use futures_util::{TryFutureExt, future::BoxFuture};
 
-use super::{AdapterCall, Answer, Ask, BucketCall, GroupCall, ListOptions, LockHandle, PutEntry};
+use super::{
+    AdapterCall, Answer, BucketCall, DeleteEntry, GroupCall, ListOptions, LockHandle, PutEntry, ScanPages, Update,
+};
 use crate::{
-    Error,
+    Error, Merged,
     types::{Edit, Kind},
 };
 
@@ -16,12 +20,60 @@ use crate::{
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum Request {
-    /// A call that [`Bucket::ask`](crate::Bucket::ask) also accepts.
-    Ask(Ask),
+    /// Read a key: [`Answer::Read`].
+    Get {
+        /// The key.
+        key: Bytes,
+        /// Omits the values and returns only their lengths, their clocks and the context.
+        without_values: bool,
+    },
+    /// Check whether a key has a value: [`Answer::Exists`].
+    Exists {
+        /// The key.
+        key: Bytes,
+    },
+    /// Write a value: [`Answer::Stored`].
+    Put(PutEntry),
+    /// Write a value to a strong bucket if the current value equals the given bytes: [`Answer::Stored`].
+    CompareAndSet(PutEntry, Bytes),
+    /// Delete a key: [`Answer::Stored`].
+    Delete(DeleteEntry),
+    /// Read many keys: [`Answer::Reads`].
+    GetMany {
+        /// The keys.
+        keys: Vec<Bytes>,
+    },
+    /// Write many values: [`Answer::Writes`].
+    PutMany {
+        /// The entries to write.
+        entries: Vec<PutEntry>,
+    },
+    /// Delete many keys: [`Answer::Writes`].
+    DeleteMany {
+        /// The entries to delete.
+        entries: Vec<DeleteEntry>,
+    },
+    /// Start a round of an update: [`Answer::Values`], which the caller merges.
+    UpdateRead(Arc<Update>),
+    /// Finish the round by writing the merged value: [`Answer::Updated`]. `None` means that another round is needed.
+    UpdateWrite(Arc<Update>, Merged),
+    /// Read the next page of a scan or a watch: [`Answer::Page`]. Request only one page at a time.
+    ScanPage(Arc<ScanPages>),
+    /// Look up a key's partition and owners: [`Answer::Explanation`].
+    Explain {
+        /// The key.
+        key: Bytes,
+    },
+    /// Get the client's statistics: [`Answer::Stats`].
+    Stats,
+    /// Measure the round-trip time to each node: [`Answer::Pings`].
+    Ping,
+    /// Stop accepting calls, wait for those in flight, and close the connections: [`Answer::Closed`], which is
+    /// delivered after all other answers.
+    Close,
     /// A call on a lock created with `LockRequest::begin`. Canceling it only stops waiting for the answer.
     Lock(LockHandle, LockCall),
-    /// List a page of the handle's group (sorted keys, like a Cassandra partition). Returns [`Answer::Page`], which
-    /// [`Page::from`](crate::Page) turns into the items and the token of the next page.
+    /// List a page of the handle's group (sorted keys, like a Cassandra partition): [`Answer::List`].
     List(ListOptions),
     /// Wait until a lazy client is connected, so that [`Client::ring`](crate::Client::ring) does not block: an empty
     /// [`Answer::Values`]. Other requests connect by themselves.
@@ -36,26 +88,13 @@ pub enum Request {
         key: Bytes,
         /// The amount to add.
         by: i64,
+        /// The minimum and the maximum of the result.
+        bounds: (Option<i64>, Option<i64>),
         /// The TTL to set if this call creates the key.
         ttl_if_new: Option<Duration>,
         /// Overrides the bucket's TTL, which every increment without `ttl_if_new` resets.
         bucket_ttl: Option<Duration>,
         /// The maximum absolute value of the result. If it is exceeded, the call fails and writes nothing.
-        magnitude_max: Option<u64>,
-    },
-    /// Like [`Request::Increment`], with bounds. See [`Bucket::increment_within`](crate::Bucket::increment_within).
-    IncrementWithin {
-        /// The key.
-        key: Bytes,
-        /// The amount to add.
-        by: i64,
-        /// The minimum and the maximum of the result.
-        bounds: (Option<i64>, Option<i64>),
-        /// The TTL to set if this call creates the key.
-        ttl_if_new: Option<Duration>,
-        /// Overrides the bucket's TTL.
-        bucket_ttl: Option<Duration>,
-        /// The maximum absolute value of the result.
         magnitude_max: Option<u64>,
     },
     /// Set or remove a key's TTL: [`Answer::Exists`]. See [`Bucket::expire`](crate::Bucket::expire).
@@ -119,12 +158,6 @@ impl Request {
             Some(key) => Self::Idempotent(key, Box::new(self)),
             None => self,
         }
-    }
-}
-
-impl From<Ask> for Request {
-    fn from(ask: Ask) -> Self {
-        Self::Ask(ask)
     }
 }
 

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::FutureExt;
 use tokio::{task::spawn_local, time::timeout_at};
 
-use super::{Answer, Sink, Ticket, ask::CallBuilder, call::Call};
+use super::{Answer, Sink, Ticket, call::Call, dispatch::CallBuilder};
 use crate::{Bucket, Error, deadline, driver::TaskGuard};
 
 /// Begins a call whose answer is the result of a future, or a timeout at the call's deadline.

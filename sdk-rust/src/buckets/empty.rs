@@ -6,12 +6,10 @@ use std::{
 };
 
 use dynamo::{
-    ident::StoreKey,
     layout::{BucketProperties, ConflictRule, Level, NodeIndex},
     range_read::Required,
     reap::CLAIM_KEY,
 };
-use futures_util::TryStreamExt;
 use schema::{
     bucket_report::{Cursor, DropKeys, DropPage},
     convert::JsonMethod,
@@ -25,29 +23,23 @@ use super::{
     retrying, timeout,
     usage::count_on,
 };
-use crate::{Client, Error, Scanned};
+use crate::{Client, Error};
 
 /// How many sets of partitions with the same owners are emptied concurrently, each with one batch of deletes in flight.
 /// A cluster with more nodes than this empties one set per node.
 const GROUPS_IN_FLIGHT_MIN: usize = 4;
 
-/// Maximum number of deletes in flight, if the client sends them itself.
-const DELETES_IN_FLIGHT: usize = 256;
-
-/// The number of keys deleted between two progress reports.
-const KEYS_PER_REPORT: u64 = 1_000;
-
 /// Counts the keys that [`empty`] would delete. `on_progress` works as in [`super::count`].
 pub async fn count_all_keys(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
-    let (partition_scan, level) = complete_scan(client, name).await?;
-    Ok(count_on(&partition_scan, Some(name), Some(level), on_progress).await?.keys())
+    let (partition_scan, _) = complete_scan(client, name).await?;
+    Ok(count_on(&partition_scan, Some(name), on_progress).await?.keys())
 }
 
 /// Deletes all keys of a bucket, and returns how many. `on_progress` gets the number of finished partitions and the count
 /// so far.
 pub async fn empty(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
     let (partition_scan, level) = complete_scan(client, name).await?;
-    Ok(delete_keys(&partition_scan, name, level, false, on_progress).await?.0)
+    delete_keys(&partition_scan, name, level, false, on_progress).await
 }
 
 /// Like [`empty`], and then resets the bucket's properties. The reset comes last, so that after an interruption the
@@ -59,10 +51,7 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     let is_lww = client.cached_ring().bucket(name).conflict_rule == ConflictRule::LastWriterWins;
     let unchanged = |error: Error| error.in_context(&format!("nothing was deleted from {name}"));
     let in_all_regions = is_lww && await_regions(client, name).await.map_err(unchanged)?;
-    let (deleted, covers_losers) = delete_keys(&partition_scan, name, level, in_all_regions, on_progress).await?;
-    if is_lww && !covers_losers {
-        delete_losers(client, name, level).await.map_err(Error::with_something_applied)?;
-    }
+    let deleted = delete_keys(&partition_scan, name, level, in_all_regions, on_progress).await?;
     let only_emptied = |error: Error| error.in_context(&format!("{name} was only emptied"));
     delete_claim(client, name, level).await.map_err(only_emptied)?;
     options::reset(client, name).await.map_err(only_emptied)?;
@@ -87,14 +76,6 @@ async fn delete_claim(client: &Client, name: &str, level: Level) -> Result<(), E
         bucket.delete(CLAIM_KEY).await?;
     }
     Ok(())
-}
-
-/// Deletes the keys that nodes before version 0.3 skip: those that a read does not find, but that may still hold a
-/// value superseded by a delete.
-async fn delete_losers(client: &Client, name: &str, level: Level) -> Result<(), Error> {
-    let delete = async |key: Scanned| client.bucket(&key.bucket).level(level).delete(key.key).await.map(drop);
-    let keys = client.bucket(name).level(Level::One).scan().with_groups().with_losers();
-    keys.try_for_each_concurrent(DELETES_IN_FLIGHT, delete).await
 }
 
 /// A partition scan that finds every acknowledged write, and its level. Fails if the responding nodes can't guarantee
@@ -126,29 +107,24 @@ async fn change_properties(
 }
 
 /// Each owner of a partition deletes the keys that it has. An acknowledged write is on at least one of any majority, so
-/// none is missed. A failed call may have deleted keys that are not counted. Returns the count, and whether every node
-/// [covers losers](DropPage::covers_losers).
+/// none is missed. A failed call may have deleted keys that are not counted. Returns the count.
 async fn delete_keys(
     partition_scan: &PartitionScan<'_>,
     name: &str,
     level: Level,
     in_all_regions: bool,
     on_progress: impl FnMut(u32, u64),
-) -> Result<(u64, bool), Error> {
-    let (client, covers_losers) = (partition_scan.client, Cell::new(true));
+) -> Result<u64, Error> {
+    let client = partition_scan.client;
     let is_each_quorum = in_all_regions || client.shared().config.level.is_each_quorum();
     let (done, deleted, on_progress) = (Cell::new(0_u32), Cell::new(0_u64), RefCell::new(on_progress));
-    let report = |keys: u64| {
-        deleted.set(deleted.get() + keys);
-        (*on_progress.borrow_mut())(done.get(), deleted.get());
-    };
     let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
         let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));
         while let Some(cursor) = next {
             let request = DropKeys { bucket: name.to_owned(), needs_all: level == Level::All, is_each_quorum, cursor };
             let page: DropPage = node.call_serialized(JsonMethod::DropBucket, &request).await?;
-            report(page.deleted);
-            covers_losers.set(covers_losers.get() && page.covers_losers);
+            deleted.set(deleted.get() + page.deleted);
+            (*on_progress.borrow_mut())(done.get(), deleted.get());
             if page.pause_ms > 0 {
                 sleep(Duration::from_millis(page.pause_ms.into())).await;
             }
@@ -158,27 +134,12 @@ async fn delete_keys(
     };
     // Owners that worked at the same time would delete and count the same keys.
     let concurrency = Concurrency { groups: client.cached_ring().members.len().max(GROUPS_IN_FLIGHT_MIN), owners: 1 };
-    let mut result = partition_scan.run(concurrency, visit, drop, |partitions| done.set(partitions)).await;
-    if result.as_ref().is_err_and(|error| error.code() == "unsupported") {
-        // For clusters with nodes that can't delete a bucket's keys themselves.
-        covers_losers.set(false);
-        let (bucket, layout) = (client.bucket(name).level(level), client.cached_ring());
-        let deletes = bucket.scan().try_for_each_concurrent(DELETES_IN_FLIGHT, async |scanned| {
-            done.set(layout.partition(&StoreKey::of(name.as_bytes(), &scanned.key).id()));
-            bucket.delete(scanned.key).await?;
-            deleted.set(deleted.get() + 1);
-            if deleted.get() % KEYS_PER_REPORT == 0 {
-                report(0);
-            }
-            Ok(())
-        });
-        result = deletes.await;
-    }
+    let result = partition_scan.run(concurrency, visit, drop, |partitions| done.set(partitions)).await;
     if client.shared().has_recent_reads() {
         client.shared().recent_reads().forget_all();
     }
     match (result, deleted.get()) {
-        (Ok(()), deleted) => Ok((deleted, covers_losers.get())),
+        (Ok(()), deleted) => Ok(deleted),
         (Err(error), 0) if !error.retryable() && !error.maybe_applied() => Err(error),
         (Err(error), 0) => Err(error.in_context(&format!("{name} may still have keys"))),
         (Err(error), deleted) => Err(error

@@ -67,7 +67,7 @@ pub(crate) async fn ensure(client: &Client, name: &str, wanted: Wanted) -> Resul
 
 async fn create(client: &Client, survey: &Survey, name: &str, properties: &BucketProperties) -> Result<(), Error> {
     let partition_scan = PartitionScan::new(client, Required::Majority).avoiding(&survey.silent);
-    if count_on(&partition_scan, Some(name), None, |_, _| ()).await?.keys() > 0 {
+    if count_on(&partition_scan, Some(name), |_, _| ()).await?.keys() > 0 {
         return Err(conflict(name, "already has keys, which were written with the default properties"));
     }
     let change =

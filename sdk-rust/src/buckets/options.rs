@@ -20,8 +20,6 @@ pub async fn list_options(client: &Client, with_sizes: bool) -> Result<OptionsRe
     for reply in join_all(survey.proposers().into_iter().map(ask)).await {
         match reply {
             Ok(reply) => replies.push(reply),
-            // A cluster with a node that is too old to support options has none.
-            Err(error) if error.code() == "unsupported" => replies.push(OptionsReply::new()),
             Err(error) => last = error,
         }
     }
@@ -60,15 +58,9 @@ pub fn parse_retention(text: &str) -> Result<u64, String> {
 /// see the deletes.
 pub(super) async fn reset(client: &Client, name: &str) -> Result<(), Error> {
     let defaults = OptionChange::new(Some(0), Some(WhenFull::Reject), Some(Compression::None));
-    let reset = async {
-        let survey = Survey::with_newest_layout(client).await?;
-        ask_in_turn(client, &survey, name, defaults, ChangeMode::RecordDrop).await?;
-        set_on(client, &survey, name, defaults).await
-    };
-    match reset.await {
-        Err(error) if error.code() != "unsupported" => Err(error),
-        Ok(_) | Err(_) => Ok(()),
-    }
+    let survey = Survey::with_newest_layout(client).await?;
+    ask_in_turn(client, &survey, name, defaults, ChangeMode::RecordDrop).await?;
+    set_on(client, &survey, name, defaults).await.map(drop)
 }
 
 pub(super) async fn set_on(

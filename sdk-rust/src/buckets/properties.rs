@@ -52,9 +52,8 @@ pub async fn prepare_change(client: &Client, name: &str, after: &BucketPropertie
         survey.check_hints(&layout, Some(name), Level::Quorum)
     };
     let unchanged = |error: Error| {
-        error.in_context(&format!(
-            "{name} keeps its conflict rule; to discard its hidden values, every node must be up and run version 0.3 or later"
-        ))
+        error
+            .in_context(&format!("{name} keeps its conflict rule; to discard its hidden values, every node must be up"))
     };
     await_regions(client, name).await.map_err(unchanged)?;
     retrying(client, check).await.map_err(unchanged)?;
@@ -84,11 +83,8 @@ pub(super) async fn await_regions(client: &Client, name: &str) -> Result<bool, E
     }
     let node = Survey::with_newest_layout(client).await?.proposers().into_iter().next();
     let node = client.node(node.ok_or_else(no_node)?).timeout(timeout(client).max(NODE_TIMEOUT_MIN));
-    match node.call_serialized::<DropPage>(JsonMethod::DropBucket, &DropRequest::Flush { flush: name.into() }).await {
-        // Nodes before version 0.3 can't wait.
-        Err(error) if error.code() != "invalid_request" => Err(error),
-        Ok(_) | Err(_) => Ok(true),
-    }
+    node.call_serialized::<DropPage>(JsonMethod::DropBucket, &DropRequest::Flush { flush: name.into() }).await?;
+    Ok(true)
 }
 
 pub(super) fn no_node() -> Error {

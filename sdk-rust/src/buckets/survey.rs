@@ -11,7 +11,7 @@ use dynamo::{
     range_read::{RangeRead, Required},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use schema::convert::{COUNTER_CLUSTER, Status};
+use schema::convert::Status;
 use tokio::time::timeout_at;
 
 use super::{retrying, timeout};
@@ -64,9 +64,7 @@ impl Survey {
         while let Ok(Some((node, answer))) = timeout_at(until.into(), asked.next()).await {
             match answer {
                 Ok(status) => {
-                    if checks_features(&status) {
-                        until = until.min(deadline::after(straggler_wait));
-                    }
+                    until = until.min(deadline::after(straggler_wait));
                     survey.silent.remove(&node);
                     survey.statuses.insert(node, status);
                 }
@@ -94,14 +92,9 @@ impl Survey {
     }
 
     /// The nodes to ask for a ring change. All clients try them in the same order, so that one node queues their
-    /// requests. Nodes of release 0.1.0 are tried only if no other node responds.
+    /// requests.
     pub(super) fn proposers(&self) -> Vec<NodeIndex> {
-        let is_any_newer = self.statuses.values().any(checks_features);
-        self.statuses
-            .iter()
-            .filter(|(_, status)| checks_features(status) == is_any_newer)
-            .map(|(node, _)| *node)
-            .collect()
+        self.statuses.keys().copied().collect()
     }
 
     /// Fails unless every partition has as many responding owners as a read at `level` needs.
@@ -166,11 +159,6 @@ pub fn overlapping_level(layout: &Layout, bucket: Option<&str>) -> Level {
 pub(super) async fn fetch_layout(client: &Client, node: NodeIndex) -> Result<(), Error> {
     let (id, budget) = (client.node(node).id().await?, timeout(client));
     client.shared().on_thread(0, move |driver| driver.refresh_now(id, budget)).await?
-}
-
-/// Nodes of release 0.1.0 do not check that every member supports what a change needs.
-fn checks_features(status: &Status) -> bool {
-    status.counters.iter().any(|counter| counter.name == COUNTER_CLUSTER)
 }
 
 /// The names of those `nodes` that are a majority of some partition's owners, or all of them if a scan `reads_all`.

@@ -3,11 +3,7 @@
 
 use std::{cell::Cell, collections::BTreeMap};
 
-use dynamo::{
-    layout::{Level, NodeIndex},
-    range_read::Required,
-};
-use futures_util::StreamExt;
+use dynamo::{layout::NodeIndex, range_read::Required};
 use schema::{
     bucket_report::{Cursor, Usage, UsagePage, UsageRequest},
     convert::JsonMethod,
@@ -17,7 +13,7 @@ use super::{
     partition_scan::{Concurrency, PartitionScan},
     timeout,
 };
-use crate::{Client, Error, Scan};
+use crate::{Client, Error};
 
 /// Per node, the number of partition groups (partitions with the same owners) that are counted concurrently. A node
 /// serves one page per connection at a time, for up to 50 ms, so many more would make calls time out.
@@ -30,7 +26,7 @@ pub struct Contents {
     pub buckets: BTreeMap<String, Usage>,
     /// Whether buckets may have been left out because the caller may not read them.
     pub is_restricted: bool,
-    /// Whether only keys and value bytes are known, because a node runs an older release.
+    /// Always false.
     pub is_keys_only: bool,
 }
 
@@ -47,15 +43,13 @@ impl Contents {
 /// Counts one bucket, or all that the caller may read. One owner of each partition is enough. `on_progress` gets the
 /// number of finished partitions and of the records in them.
 pub async fn count(client: &Client, name: Option<&str>, on_progress: impl FnMut(u32, u64)) -> Result<Contents, Error> {
-    count_on(&PartitionScan::new(client, Required::Count(1)), name, None, on_progress).await
+    count_on(&PartitionScan::new(client, Required::Count(1)), name, on_progress).await
 }
 
-/// Like [`count`], with a given partition scan. An older cluster is counted by scanning its keys instead, at the
-/// consistency level `level`.
+/// Like [`count`], with a given partition scan.
 pub(super) async fn count_on(
     partition_scan: &PartitionScan<'_>,
     name: Option<&str>,
-    level: Option<Level>,
     mut on_progress: impl FnMut(u32, u64),
 ) -> Result<Contents, Error> {
     let client = partition_scan.client;
@@ -80,12 +74,8 @@ pub(super) async fn count_on(
         }
     };
     let concurrency = Concurrency { groups: GROUPS_PER_NODE * client.cached_ring().members.len(), owners: usize::MAX };
-    let counted = partition_scan.run(concurrency, visit, add, |done| on_progress(done, records.get())).await;
-    match counted {
-        Ok(()) => Ok(Contents { buckets, is_restricted: is_restricted.get(), is_keys_only: false }),
-        Err(error) if error.code() == "unsupported" => count_by_scan(client, name, level).await,
-        Err(error) => Err(error),
-    }
+    partition_scan.run(concurrency, visit, add, |done| on_progress(done, records.get())).await?;
+    Ok(Contents { buckets, is_restricted: is_restricted.get(), is_keys_only: false })
 }
 
 /// For each partition and bucket, the usage of the replica that has seen the most writes.
@@ -98,20 +88,6 @@ fn most_recent(replicas: Vec<Replica>) -> Replica {
         }
     }
     chosen
-}
-
-/// The fallback for clusters with nodes that do not support counting.
-async fn count_by_scan(client: &Client, name: Option<&str>, level: Option<Level>) -> Result<Contents, Error> {
-    let scan = name.map_or_else(|| client.scan_all(), |name| client.bucket(name).scan());
-    let mut scan = level.into_iter().fold(scan, Scan::level);
-    let mut contents = Contents { is_keys_only: true, ..Contents::default() };
-    while let Some(scanned) = scan.next().await {
-        let scanned = scanned?;
-        let usage = contents.buckets.entry(scanned.bucket).or_default();
-        usage.keys += 1;
-        usage.value_bytes += scanned.value_bytes;
-    }
-    Ok(contents)
 }
 
 #[cfg(test)]

@@ -80,9 +80,7 @@ impl Dispatcher {
         match answer.results().and_then(|results| results.get_as::<kv::execute_results::Reader<'_>>()?.get_reply()) {
             Ok(reply) => {
                 let header = ReplyHeader::decode(reply.get_header());
-                if channel.has_cluster_time {
-                    shared.config.clock.note(sent, header.wall_ms);
-                }
+                shared.config.clock.note(sent, header.wall_ms);
                 if self.engine.link(link).is_member() {
                     shared.regions.note_reply(self.engine.layout().cluster, &header);
                 }

@@ -26,12 +26,7 @@ impl Driver {
             let mut wire = call.get().init_request();
             self.header(budget).encode(wire.reborrow().init_header());
             convert::encode_feed_request(wire, &request);
-            let response = call.send().promise.await.map_err(|error| match error.kind {
-                capnp::ErrorKind::Unimplemented => {
-                    Error::unsupported("a node is too old to support change feeds; upgrade all nodes")
-                }
-                _ => connection_lost(error),
-            })?;
+            let response = call.send().promise.await.map_err(connection_lost)?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
             let header = ReplyHeader::decode(reply.get_header());
             // Without a failover region, retrying would make the feed wait forever in a region that was removed.

@@ -69,7 +69,7 @@ pub(crate) struct ThreadView {
 pub(super) struct Capabilities {
     pub(super) node: node::Client,
     pub(super) kv: kv::Client,
-    pub(super) admin: Option<admin::Client>,
+    pub(super) admin: admin::Client,
 }
 
 /// Why a node returned no page of a scan or of a group.
@@ -166,10 +166,7 @@ impl Driver {
             let mut wire = request.get().init_request();
             RequestHeader { epoch, ..self.header(budget) }.encode(wire.reborrow().init_header());
             convert::encode_list_query(wire, query);
-            let response = request.send().promise.await.map_err(|error| match error.kind {
-                capnp::ErrorKind::Unimplemented => Error::no_groups(),
-                _ => connection_lost(error),
-            })?;
+            let response = request.send().promise.await.map_err(connection_lost)?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
             Ok((ReplyHeader::decode(reply.get_header()), convert::decode_owner_list(reply)))
         });
@@ -215,12 +212,7 @@ impl Driver {
             let mut wire = call.get().init_request();
             self.header(budget).encode(wire.reborrow().init_header());
             request.encode(wire);
-            let response = call.send().promise.await.map_err(|error| match error.kind {
-                capnp::ErrorKind::Unimplemented => {
-                    Error::unsupported("a node is too old to support watches; upgrade all nodes")
-                }
-                _ => connection_lost(error),
-            })?;
+            let response = call.send().promise.await.map_err(connection_lost)?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
             Ok((ReplyHeader::decode(reply.get_header()), convert::decode_changes_page(reply, VALUE_BYTES_MAX)))
         });
@@ -327,8 +319,7 @@ impl Driver {
 
     /// The administrative interface of a node.
     pub(crate) async fn admin(self: &Rc<Self>, node: NodeId) -> Result<admin::Client, Error> {
-        let too_old = || Error::unsupported("the node is too old for administrative calls; nothing was done");
-        self.capabilities(node).await?.admin.ok_or_else(too_old)
+        Ok(self.capabilities(node).await?.admin)
     }
 
     pub(crate) fn header(&self, budget: Duration) -> RequestHeader {

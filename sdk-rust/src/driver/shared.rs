@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     hash::{BuildHasher, RandomState},
     sync::{
-        Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
+        Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -46,9 +46,6 @@ use crate::{
 /// Maximum number of reply bytes that a client reads at a time. A larger frame is read alone.
 pub(crate) const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How often the client checks whether an older cluster has been upgraded to support increments.
-const UPGRADE_POLL: Duration = Duration::from_secs(30);
-
 /// The state that all handles and I/O threads of a client share.
 pub(crate) struct Shared {
     pub(crate) config: Config,
@@ -65,8 +62,6 @@ pub(crate) struct Shared {
     closed: AtomicBool,
     /// The lowest value size limit among the nodes that the client has connected to.
     value_bytes_max: AtomicU32,
-    /// When the cluster was last found too old to support increments: one entry for unbounded and one for bounded ones.
-    lacked_increments_at: Mutex<[Option<Instant>; 2]>,
     layout: RwLock<Arc<Layout>>,
     /// The addresses at which nodes responded, if they differ from those in the layout.
     observed_addresses: Mutex<HashMap<NodeId, String>>,
@@ -182,7 +177,6 @@ impl Shared {
             seen_clocks: Arc::default(),
             closed: AtomicBool::new(false),
             value_bytes_max: AtomicU32::new(u32::MAX),
-            lacked_increments_at: Mutex::default(),
             layout: RwLock::new(Arc::new(empty_layout())),
             observed_addresses: Mutex::default(),
             layouts: AtomicU64::new(0),
@@ -309,23 +303,6 @@ impl Shared {
         if bytes > 0 {
             self.value_bytes_max.fetch_min(bytes, Ordering::Relaxed);
         }
-    }
-
-    /// Records that the cluster is too old to support increments, or at least bounded ones.
-    pub(crate) fn saw_no_increments(&self, has_bounds: bool) {
-        self.lacked_increments_at()[usize::from(has_bounds)..].fill(Some(Instant::now()));
-    }
-
-    pub(crate) fn may_have_increments(&self, has_bounds: bool) -> bool {
-        self.lacked_increments_at()[usize::from(has_bounds)].is_none_or(|at| at.elapsed() > UPGRADE_POLL)
-    }
-
-    pub(crate) fn has_lacked_increments(&self) -> bool {
-        self.lacked_increments_at().iter().any(Option::is_some)
-    }
-
-    fn lacked_increments_at(&self) -> MutexGuard<'_, [Option<Instant>; 2]> {
-        self.lacked_increments_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The newest layout that was published.

@@ -187,8 +187,8 @@ impl Engine {
         let carrier = if let Turn::Rider { carrier, .. } = own.turn { self.table.get(carrier) } else { None };
         let entry = carrier.unwrap_or(own);
         let sent_and_open = matches!(entry.stage, Stage::Sent { .. });
-        // Released programs expect every write to a hung node to time out in doubt. So a write that timed out while
-        // queued behind another call's attempt reports that attempt, as a rider does.
+        // Every write to a hung node times out in doubt, whatever its place in the queue. So a write that timed out
+        // while queued behind another call's attempt reports that attempt, as a rider does.
         let was_held_up = out_of_time && own.has_queued && entry.sent == 0 && entry.last_error.is_none();
         let shares_attempt = was_held_up && own.submission.operation.action.is_write();
         let maybe_applied =
@@ -233,7 +233,6 @@ impl Engine {
             _ if out_of_time => Error::timeout("the operation timed out before a node responded"),
             _ => Error::timeout("every attempt timed out"),
         };
-        let error = if entry.submission.operation.address.is_item() { error.for_group() } else { error };
         let attempts = entry.sent.saturating_sub(entry.hedges).max(shares_attempt.into());
         let error = error.with_story(maybe_applied, node, attempts, elapsed).with_asked(asked);
         self.complete(now, ticket, Err(error));

@@ -47,7 +47,7 @@ impl Engine {
         if !is_first || self.subset.is_some() {
             return;
         }
-        // Older nodes don't forward writes, so each node of this zone must report a distance itself.
+        // Each node of this zone must report a distance itself before it is asked to forward writes.
         let near = self.of_member.iter().zip(&self.health).filter(|(_, health)| health.near);
         let near: Vec<LinkId> = near.map(|(link, _)| *link).take(EARLY_CONNECTIONS_MAX).collect();
         for link in near {

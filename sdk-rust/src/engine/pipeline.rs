@@ -1,6 +1,6 @@
 //! Pipelines the queued puts of one key, so that they share one disk flush (`docs/design/clients.md`).
 //!
-//! The puts go to one coordinator in one RPC. A rejection, or a node that runs an older release, can still reorder
+//! The puts go to one coordinator in one RPC. A rejection can still reorder
 //! them. So their results are withheld until all have completed, and the last put is written again unless it has
 //! replaced the others.
 //!

@@ -18,7 +18,7 @@ use std::{
 use dynamo::{
     group::{Detail, Merge, Merged, OwnerList, Query, ranking::Standing},
     layout::{Member, MemberState},
-    operation::{ErrorCode, Failure, Outcome, Receipt, value_hash},
+    operation::{Outcome, Receipt, value_hash},
     range_read::{Cause, RangeRead, Required},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -114,7 +114,7 @@ async fn round<'r>(
         // Only the first owner is asked for the items' results.
         let query = Query { detail: detail.take(), ..query.clone() };
         let budget = until.saturating_duration_since(Instant::now());
-        (owner, driver.list(owner.id, layout.epoch, &query, budget).await.and_then(|list| checked(&query, list)))
+        (owner, driver.list(owner.id, layout.epoch, &query, budget).await.map(|list| checked(&query, list)))
     };
     let mut asked: FuturesUnordered<_> = iter::from_fn(|| read.next_needed()).map(&ask).collect();
     let (mut merge, mut failures) = (Merge::new(query), Vec::new());
@@ -161,15 +161,8 @@ async fn round<'r>(
     Ok(Listed { merged, standing, needs_fallbacks: read.needs_fallbacks() })
 }
 
-/// Drops the results that can't be used. Fails if the node ignored that this is a ranking.
-fn checked(query: &Query, mut list: OwnerList) -> Result<OwnerList, ScanPageError> {
-    if query.by_score && list.standing.is_none() && list.unreadable == 0 {
-        let message = "rankings need nodes of release 0.3.0 or later; upgrade the cluster";
-        return Err(Error::from_failure(Failure::new(ErrorCode::Unsupported, message)).into());
-    }
-    if query.by_score && query.reverse && !list.items.is_empty() && list.standing.is_some_and(|it| it.ahead == 0) {
-        return Err(Error::unsupported("`around` needs nodes of release 0.4.0 or later; upgrade the cluster").into());
-    }
+/// Drops the results that can't be used.
+fn checked(query: &Query, mut list: OwnerList) -> OwnerList {
     for item in &mut list.items {
         item.result.take_if(|result| match &result.outcome {
             Outcome::Found { siblings, .. } => {
@@ -179,7 +172,7 @@ fn checked(query: &Query, mut list: OwnerList) -> Result<OwnerList, ScanPageErro
             Outcome::Stored { .. } | Outcome::Failed(_) => true,
         });
     }
-    Ok(list)
+    list
 }
 
 fn cause(failure: &ScanPageError) -> Cause {

@@ -15,8 +15,7 @@ pub(super) const RENEWALS_PER_TTL: u32 = 3;
 /// The minimum TTL of a lock, which is the same as for any value.
 const TTL_MIN: Duration = Duration::from_millis(1);
 
-/// The delay between attempts if the node suggests none, because it runs an older release or is unavailable. It doubles
-/// each time.
+/// The delay between attempts if the node suggests none, because it is unavailable. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 

@@ -14,7 +14,7 @@ use std::{collections::VecDeque, future::ready, iter, mem};
 
 use bytes::Bytes;
 use dynamo::{
-    ident::{NodeId, StoreKey, user_key},
+    ident::{NodeId, StoreKey},
     layout::View,
     operation::Address,
     range_read::{Cause, RangeRead, Required},
@@ -287,8 +287,6 @@ impl OwnerList {
     }
 
     fn take(&mut self, mut page: ScanPage, plan: &Plan) {
-        // Nodes before release 0.2.0 ignore the prefix.
-        page.keys.retain(|key| user_key(&key.bucket, &key.key).starts_with(&plan.prefix));
         let is_strong = |bucket: &[u8]| str::from_utf8(bucket).is_ok_and(|name| plan.reading.layout.is_strong(name));
         page.keys.retain(|key| key.siblings > 0 || plan.deleted || is_strong(&key.bucket));
         let is_past_segment = page.cursor[..].try_into().is_ok_and(|key| !plan.segment.contains(&StoreKey(key).id()));

@@ -361,9 +361,7 @@ impl WatchState {
                 self.merger.rebalanced(node, page.rebalanced_epoch);
                 self.merger.answered(node, turn, page.into());
             }
-            Some((Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_))), _)) => {
-                return Err(if self.plan.bucket.group_name().is_some() { error.for_group() } else { error });
-            }
+            Some((Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_))), _)) => return Err(error),
             Some((Err(error), is_closed)) => {
                 if is_closed {
                     self.closed = Some(error.clone());
@@ -385,11 +383,7 @@ async fn read(bucket: Bucket, probe: Probe) -> Probed {
         bucket.batch(iter::once(Ok(operation)), Lookup::from_reply).return_errors()
     };
     let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
-    let mut result = get(if probe.is_settling { Consistency::SETTLING } else { quorum }).await.pop();
-    // A node of release 0.1.0 refuses a settling read.
-    if probe.is_settling && matches!(result, Some(Err(Error::InvalidRequest(_)))) {
-        result = get(quorum).await.pop();
-    }
+    let result = get(if probe.is_settling { Consistency::SETTLING } else { quorum }).await.pop();
     let convert = |found: Lookup| ProbeResult {
         siblings: found.siblings().to_vec(),
         context: token::covered(found.context().as_bytes()).unwrap_or_default(),

@@ -57,7 +57,7 @@ fn a_batch_has_at_most_256_operations_and_4_mib() {
         for seen in cluster.seen() {
             let call = calls.entry(seen.call).or_default();
             call.0 += 1;
-            if let dynamo::operation::Action::Put { value, .. } = &seen.operation.action {
+            if let Action::Put { value, .. } = &seen.operation.action {
                 call.1 += value.len();
             }
         }

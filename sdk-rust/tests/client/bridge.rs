@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     Client, Context, Error, Lookup,
-    bridge::{Answer, Ask, CallOptions, DeleteEntry, Ended, Outbox, PutEntry, ScanOptions, Sink, Ticket, Waiter},
+    bridge::{Answer, CallOptions, DeleteEntry, Ended, Outbox, PutEntry, Request, ScanOptions, Sink, Ticket, Waiter},
 };
 
 use crate::support::{Act, Cluster, run, wait_until_idle};
@@ -29,8 +29,12 @@ fn within(milliseconds: u64) -> CallOptions {
     CallOptions { timeout: Some(Duration::from_millis(milliseconds)), ..CallOptions::default() }
 }
 
-fn get(key: &str) -> Ask {
-    Ask::Get { key: Bytes::copy_from_slice(key.as_bytes()), without_values: false }
+fn level(level: quorate::Level) -> quorate::Consistency {
+    quorate::Consistency { level: Some(level), ..quorate::Consistency::default() }
+}
+
+fn get(key: &str) -> Request {
+    Request::Get { key: Bytes::copy_from_slice(key.as_bytes()), without_values: false }
 }
 
 fn entry(key: &str, value: &str) -> PutEntry {
@@ -38,22 +42,22 @@ fn entry(key: &str, value: &str) -> PutEntry {
     PutEntry { key, value, context: None, ttl: None }
 }
 
-fn put(key: &str, value: &str) -> Ask {
-    Ask::Put(entry(key, value))
+fn put(key: &str, value: &str) -> Request {
+    Request::Put(entry(key, value))
 }
 
 /// Makes a call and waits for its answer.
-fn ask(client: &Client, question: Ask) -> Result<Answer, Error> {
+fn ask(client: &Client, question: Request) -> Result<Answer, Error> {
     let waiter = Waiter::new();
-    client.default_bucket().ask(question, &CallOptions::default(), 7, &waiter)?;
+    client.default_bucket().call(question, &CallOptions::default(), 7, &waiter)?;
     waiter.wait(far()).expect("every call ends")
 }
 
 /// Like `ask`, for a call that times out. It uses an `Outbox`, because a `Waiter` would report the timeout itself if
 /// the I/O thread were slightly late.
-pub(crate) fn ask_by_outbox(client: &Client, question: Ask, options: &CallOptions) -> Result<Answer, Error> {
+pub(crate) fn ask_by_outbox(client: &Client, question: Request, options: &CallOptions) -> Result<Answer, Error> {
     let (outbox, _) = outbox();
-    client.default_bucket().ask(question, options, 7, &outbox)?;
+    client.default_bucket().call(question, options, 7, &outbox)?;
     drain(&outbox, 1).remove(0).result
 }
 
@@ -100,26 +104,26 @@ fn every_question_has_its_answer() {
     let client = run(cluster.client());
     assert!(matches!(ask(&client, put("k", "v")), Ok(Answer::Stored(stored)) if stored.siblings == 1));
     assert_eq!(&read(&client, "k").siblings()[0].value[..], b"v");
-    let sizes = ask(&client, Ask::Get { key: "k".into(), without_values: true });
+    let sizes = ask(&client, Request::Get { key: "k".into(), without_values: true });
     assert!(
         matches!(sizes, Ok(Answer::Read(read)) if read.siblings()[0].value.is_empty() && read.siblings()[0].value_bytes == 1)
     );
-    assert!(matches!(ask(&client, Ask::Exists { key: "k".into() }), Ok(Answer::Exists(true))));
-    let Ok(Answer::Explanation(explanation)) = ask(&client, Ask::Explain { key: "k".into() }) else { panic!() };
+    assert!(matches!(ask(&client, Request::Exists { key: "k".into() }), Ok(Answer::Exists(true))));
+    let Ok(Answer::Explanation(explanation)) = ask(&client, Request::Explain { key: "k".into() }) else { panic!() };
     assert_eq!(explanation.owners.len(), 3);
     let delete = DeleteEntry { key: "k".into(), context: Some(read(&client, "k").context().clone()) };
-    assert!(matches!(ask(&client, Ask::Delete(delete)), Ok(Answer::Stored(_))));
-    assert!(matches!(ask(&client, Ask::Exists { key: "k".into() }), Ok(Answer::Exists(false))));
+    assert!(matches!(ask(&client, Request::Delete(delete)), Ok(Answer::Stored(_))));
+    assert!(matches!(ask(&client, Request::Exists { key: "k".into() }), Ok(Answer::Exists(false))));
     assert!(matches!(read(&client, "k"), Lookup::Absent(absent) if !absent.context.is_empty()));
-    let Ok(Answer::Pings(pings)) = ask(&client, Ask::Ping) else { panic!() };
+    let Ok(Answer::Pings(pings)) = ask(&client, Request::Ping) else { panic!() };
     assert_eq!(pings.iter().map(|ping| &ping.name[..]).collect::<Vec<_>>(), ["n0", "n1", "n2"]);
     assert!(pings.iter().all(|ping| ping.took.is_ok()));
-    let Ok(Answer::Stats(stats)) = ask(&client, Ask::Stats) else { panic!() };
+    let Ok(Answer::Stats(stats)) = ask(&client, Request::Stats) else { panic!() };
     assert_eq!((stats.succeeded, stats.failed), (8, 0));
-    assert!(matches!(ask(&client, Ask::Close), Ok(Answer::Closed)));
+    assert!(matches!(ask(&client, Request::Close), Ok(Answer::Closed)));
     assert!(matches!(ask(&client, get("k")), Err(Error::ClientClosed(_))));
-    assert!(matches!(ask(&client, Ask::Stats), Err(Error::ClientClosed(_))));
-    assert!(matches!(ask(&client, Ask::Close), Ok(Answer::Closed)), "closing twice is closing once");
+    assert!(matches!(ask(&client, Request::Stats), Err(Error::ClientClosed(_))));
+    assert!(matches!(ask(&client, Request::Close), Ok(Answer::Closed)), "closing twice is closing once");
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn a_batch_has_a_result_for_each_entry_with_its_own_context() {
         entry(&"x".repeat(1025), "too long"),
         PutEntry { ttl: Some(Duration::from_secs(60)), ..entry("brief", "3") },
     ];
-    let Ok(Answer::Writes(written)) = ask(&client, Ask::PutMany { entries }) else { panic!() };
+    let Ok(Answer::Writes(written)) = ask(&client, Request::PutMany { entries }) else { panic!() };
     let siblings: Vec<_> = written.iter().map(|stored| stored.as_ref().map(|stored| stored.siblings).ok()).collect();
     assert_eq!((siblings[0], siblings[3], siblings[4]), (Some(1), None, Some(1)));
     assert!(matches!(written[3], Err(Error::TooLarge(_))));
@@ -150,15 +154,17 @@ fn a_batch_has_a_result_for_each_entry_with_its_own_context() {
     };
     assert_eq!((ttl(b"brief"), ttl(b"new")), (60_000, 0));
     let keys = vec!["new".into(), "missing".into(), Bytes::new()];
-    let Ok(Answer::Reads(reads)) = ask(&client, Ask::GetMany { keys }) else { panic!() };
+    let Ok(Answer::Reads(reads)) = ask(&client, Request::GetMany { keys }) else { panic!() };
     assert_eq!(&reads[0].as_ref().unwrap().siblings()[0].value[..], b"2");
     assert!(matches!(&reads[1], Ok(Lookup::Absent(_))) && matches!(&reads[2], Err(Error::InvalidRequest(_))));
     let deletes = ["new", "old"].map(|key| DeleteEntry { key: key.into(), context: None });
     let nothing = DeleteEntry { key: "new".into(), context: Some(Context::EMPTY) };
     let entries = deletes.into_iter().chain([nothing]).collect();
-    let Ok(Answer::Writes(deleted)) = ask(&client, Ask::DeleteMany { entries }) else { panic!() };
+    let Ok(Answer::Writes(deleted)) = ask(&client, Request::DeleteMany { entries }) else { panic!() };
     assert!(deleted[0].is_ok() && deleted[1].is_ok() && matches!(deleted[2], Err(Error::InvalidRequest(_))));
-    assert!(matches!(ask(&client, Ask::GetMany { keys: Vec::new() }), Ok(Answer::Reads(reads)) if reads.is_empty()));
+    assert!(
+        matches!(ask(&client, Request::GetMany { keys: Vec::new() }), Ok(Answer::Reads(reads)) if reads.is_empty())
+    );
 }
 
 #[test]
@@ -167,7 +173,7 @@ fn a_batch_of_more_than_a_window_is_one_answer() {
     let client = run(cluster.client());
     let (outbox, wakes) = outbox();
     let entries = (0..10_000).map(|at| entry(&format!("key-{at}"), "v")).collect();
-    client.default_bucket().ask(Ask::PutMany { entries }, &CallOptions::default(), 5, &outbox).unwrap();
+    client.default_bucket().call(Request::PutMany { entries }, &CallOptions::default(), 5, &outbox).unwrap();
     woken_at_least(&wakes, 1);
     let ended = drain(&outbox, 1);
     let [Ended { token: 5, result: Ok(Answer::Writes(written)) }] = &ended[..] else { panic!("{ended:?}") };
@@ -182,7 +188,7 @@ fn one_wake_announces_many_answers() {
     ask(&client, put("k", "v")).unwrap();
     let (outbox, wakes) = outbox();
     for token in 0..201 {
-        client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
+        client.default_bucket().call(get("k"), &CallOptions::default(), token, &outbox).unwrap();
     }
     // A second wake would come while the other answers arrive.
     run(wait_until_idle(&client));
@@ -191,7 +197,7 @@ fn one_wake_announces_many_answers() {
     tokens.sort_unstable();
     assert!(tokens.into_iter().eq(0..201));
     assert_eq!(woken, 1, "the outbox was not drained, so no other wake is needed");
-    client.default_bucket().ask(get("k"), &CallOptions::default(), 0, &outbox).unwrap();
+    client.default_bucket().call(get("k"), &CallOptions::default(), 0, &outbox).unwrap();
     assert_eq!(woken_at_least(&wakes, 2), 2, "after draining the next answer wakes again");
     drain(&outbox, 1);
 }
@@ -202,8 +208,8 @@ fn options_of_a_call_go_before_the_buckets() {
     let client = run(cluster.client());
     let bucket = client.bucket("carts").level(quorate::Level::All).replicas(2, 2);
     let waiter = Waiter::new();
-    let options = CallOptions { level: Some(quorate::Level::One), r: 1, w: 0, n: 2, timeout: None };
-    bucket.ask(put("k", "v"), &options, 1, &waiter).unwrap();
+    let options = CallOptions::new(level(quorate::Level::One), [1, 0, 2], None);
+    bucket.call(put("k", "v"), &options, 1, &waiter).unwrap();
     waiter.wait(far()).unwrap().unwrap();
     let seen = cluster.seen().pop().unwrap().operation;
     assert_eq!(&seen.address.bucket[..], b"carts");
@@ -217,12 +223,11 @@ fn a_bucket_stays_at_each_quorum_unless_a_call_names_another_level() {
     let cluster = Cluster::start(3);
     let client = run(cluster.client());
     let bucket = client.bucket("carts").each_quorum().replicas(1, 0);
-    let quorum = CallOptions { level: Some(quorate::Level::Quorum), ..CallOptions::default() };
-    for (options, expected) in
-        [(CallOptions::default(), true), (quorum, false), (CallOptions::default().each_quorum(), true)]
-    {
+    let quorum = CallOptions::new(level(quorate::Level::Quorum), [0; 3], None);
+    let each_quorum = CallOptions::new(quorate::Consistency::EACH_QUORUM, [0; 3], None);
+    for (options, expected) in [(CallOptions::default(), true), (quorum, false), (each_quorum, true)] {
         let waiter = Waiter::new();
-        bucket.ask(put("k", "v"), &options, 1, &waiter).unwrap();
+        bucket.call(put("k", "v"), &options, 1, &waiter).unwrap();
         waiter.wait(far()).unwrap().unwrap();
         assert_eq!(cluster.seen().pop().unwrap().operation.consistency.is_each_quorum(), expected);
     }
@@ -233,10 +238,10 @@ fn what_is_wrong_from_the_start_is_an_error_at_once_and_not_told() {
     let cluster = Cluster::start(1);
     let client = run(cluster.client());
     let (outbox, wakes) = outbox();
-    let refused = client.default_bucket().ask(get(""), &CallOptions::default(), 1, &outbox);
+    let refused = client.default_bucket().call(get(""), &CallOptions::default(), 1, &outbox);
     assert!(matches!(refused, Err(Error::InvalidRequest(_))));
-    let nothing = Ask::Delete(DeleteEntry { key: "k".into(), context: Some(Context::EMPTY) });
-    assert!(client.default_bucket().ask(nothing, &CallOptions::default(), 1, &outbox).is_err());
+    let nothing = Request::Delete(DeleteEntry { key: "k".into(), context: Some(Context::EMPTY) });
+    assert!(client.default_bucket().call(nothing, &CallOptions::default(), 1, &outbox).is_err());
     assert_eq!(wakes.load(Ordering::SeqCst), 0);
 }
 
@@ -247,8 +252,8 @@ fn every_call_ends_by_its_deadline_when_a_node_hangs() {
     for (question, writes) in [
         (get("k"), false),
         (put("k", "w"), true),
-        (Ask::GetMany { keys: vec!["k".into(); 9000] }, false),
-        (Ask::PutMany { entries: vec![entry("k", "w"); 3] }, true),
+        (Request::GetMany { keys: vec!["k".into(); 9000] }, false),
+        (Request::PutMany { entries: vec![entry("k", "w"); 3] }, true),
     ] {
         let client = run(cluster.builder_without_timeouts().connect()).unwrap();
         // A write is in doubt only if it was sent before its deadline.
@@ -274,11 +279,16 @@ fn closing_in_flight_ends_every_call_once() {
     let (outbox, _) = outbox();
     ask(&client, put("k", "v")).unwrap();
     let gate = cluster.block_node(0);
-    let pages = client.default_bucket().scan_pages(&ScanOptions { values: true, ..ScanOptions::default() });
-    let questions =
-        [get("k"), put("k", "w"), Ask::GetMany { keys: vec!["k".into(); 9000] }, Ask::ScanPage(pages), Ask::Close];
+    let pages = client.default_bucket().scan_pages(ScanOptions { values: true, ..ScanOptions::default() });
+    let questions = [
+        get("k"),
+        put("k", "w"),
+        Request::GetMany { keys: vec!["k".into(); 9000] },
+        Request::ScanPage(pages),
+        Request::Close,
+    ];
     for (token, question) in (0..).zip(questions) {
-        client.default_bucket().ask(question, &within(60_000), token, &outbox).unwrap();
+        client.default_bucket().call(question, &within(60_000), token, &outbox).unwrap();
     }
     drop(gate);
     let mut ended = drain(&outbox, 5);
@@ -306,15 +316,16 @@ fn a_call_that_was_withdrawn_is_not_told_and_not_sent_again() {
     ask(&client, put("k", "v")).unwrap();
     let (outbox, wakes) = outbox();
     let gate = cluster.block_node(0);
-    client.default_bucket().ask(get("k"), &CallOptions::default(), 0, &outbox).unwrap();
+    client.default_bucket().call(get("k"), &CallOptions::default(), 0, &outbox).unwrap();
     gate.wait_until_reached();
     let before = cluster.seen().len();
-    let pages = client.default_bucket().scan_pages(&ScanOptions { values: true, ..ScanOptions::default() });
-    let questions = [put("k", "w"), Ask::GetMany { keys: vec!["k".into(); 3000] }, Ask::ScanPage(Arc::clone(&pages))];
+    let pages = client.default_bucket().scan_pages(ScanOptions { values: true, ..ScanOptions::default() });
+    let questions =
+        [put("k", "w"), Request::GetMany { keys: vec!["k".into(); 3000] }, Request::ScanPage(Arc::clone(&pages))];
     let tickets: Vec<Ticket> = (1..)
         .zip(questions)
         .map(|(token, question)| {
-            client.default_bucket().ask(question, &CallOptions::default(), token, &outbox).unwrap()
+            client.default_bucket().call(question, &CallOptions::default(), token, &outbox).unwrap()
         })
         .collect();
     tickets.into_iter().for_each(|ticket| client.withdraw(ticket));
@@ -331,7 +342,7 @@ fn a_call_that_was_withdrawn_is_not_told_and_not_sent_again() {
     assert_eq!((ended[0].token, ended.len(), more.len()), (0, 1, 0));
     assert_eq!(wakes.load(Ordering::SeqCst), 1);
     assert!(cluster.seen().len() - before < 2000, "no more than may be under way at the same time");
-    assert!(matches!(ask(&client, Ask::ScanPage(pages)), Ok(Answer::Page(_))), "the scan can be asked again");
+    assert!(matches!(ask(&client, Request::ScanPage(pages)), Ok(Answer::Page(_))), "the scan can be asked again");
     assert_eq!(run(client.stats()).unwrap().waiting, 0);
 }
 
@@ -344,9 +355,9 @@ fn an_abandoned_outbox_takes_nothing_and_wakes_nobody() {
     let gate = cluster.block_node(0);
     client.subscribe(9, &outbox);
     for token in 0..100 {
-        client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
+        client.default_bucket().call(get("k"), &CallOptions::default(), token, &outbox).unwrap();
     }
-    client.default_bucket().ask(Ask::Stats, &CallOptions::default(), 100, &outbox).unwrap();
+    client.default_bucket().call(Request::Stats, &CallOptions::default(), 100, &outbox).unwrap();
     outbox.abandon();
     outbox.deliver(0, Ok(Answer::Closed));
     // A wake that began before has ended when the I/O thread reports its statistics.
@@ -366,14 +377,14 @@ fn an_outbox_whose_owner_looks_wakes_it_only_when_it_rests() {
     let client = run(cluster.client());
     let (outbox, wakes) = outbox();
     outbox.attend();
-    client.default_bucket().ask(put("k", "v"), &CallOptions::default(), 1, &outbox).unwrap();
+    client.default_bucket().call(put("k", "v"), &CallOptions::default(), 1, &outbox).unwrap();
     run(wait_until_idle(&client));
     assert_eq!(drain(&outbox, 1).len(), 1);
     assert_eq!(wakes.load(Ordering::SeqCst), 0, "its owner saw the answer by itself");
     outbox.rest();
     assert_eq!(wakes.load(Ordering::SeqCst), 0, "there is nothing to wake for");
     outbox.attend();
-    client.default_bucket().ask(get("k"), &CallOptions::default(), 2, &outbox).unwrap();
+    client.default_bucket().call(get("k"), &CallOptions::default(), 2, &outbox).unwrap();
     // When this call is answered, the answer to the one before is in the outbox: the same I/O thread delivers both.
     read(&client, "k");
     outbox.rest();
@@ -404,7 +415,7 @@ fn a_waiter_serves_one_call_after_another_and_is_woken_from_sleep() {
         if at % 50 == 0 {
             cluster.node(0).first([Act::ServeAfter(Duration::from_millis(20))]);
         }
-        client.default_bucket().ask(put("k", &at.to_string()), &CallOptions::default(), at, &waiter).unwrap();
+        client.default_bucket().call(put("k", &at.to_string()), &CallOptions::default(), at, &waiter).unwrap();
         assert!(matches!(waiter.wait(far()), Some(Ok(Answer::Stored(_)))));
     }
     assert_eq!(cluster.map.writes(), 200);
@@ -416,13 +427,13 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
     let client = run(cluster.client());
     ask(&client, put("cart", "a")).unwrap();
     let update = client.default_bucket().begin_update("cart".into(), &within(60_000));
-    let values = || match ask(&client, Ask::UpdateRead(Arc::clone(&update))) {
+    let values = || match ask(&client, Request::UpdateRead(Arc::clone(&update))) {
         Ok(Answer::Values(values)) => values,
         other => panic!("{other:?}"),
     };
     let write = |value: &'static str| match ask(
         &client,
-        Ask::UpdateWrite(Arc::clone(&update), quorate::Merged::Value(value.into())),
+        Request::UpdateWrite(Arc::clone(&update), quorate::Merged::Value(value.into())),
     ) {
         Ok(Answer::Updated(updated)) => updated,
         other => panic!("{other:?}"),
@@ -433,7 +444,7 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
     assert_eq!(values(), [&b"b"[..]]);
     assert_eq!(write("bc").unwrap().stored.siblings, 1);
     assert!(matches!(
-        ask(&client, Ask::UpdateWrite(Arc::clone(&update), quorate::Merged::Unchanged)),
+        ask(&client, Request::UpdateWrite(Arc::clone(&update), quorate::Merged::Unchanged)),
         Err(Error::InvalidRequest(_))
     ));
     assert!(!update.remaining().is_zero() && update.remaining() < Duration::from_secs(60));
@@ -447,7 +458,7 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
             && !overdue.maybe_applied()
             && overdue.elapsed() >= Duration::from_millis(60)
     );
-    assert!(matches!(ask(&client, Ask::UpdateRead(late)), Err(Error::Timeout(_))));
+    assert!(matches!(ask(&client, Request::UpdateRead(late)), Err(Error::Timeout(_))));
 }
 
 #[test]
@@ -457,7 +468,7 @@ fn thousands_of_calls_can_be_withdrawn_at_once() {
     ask(&client, put("k", "v")).unwrap();
     let (outbox, _) = outbox();
     cluster.node(0).script(|_| Act::Hang);
-    let ask_one = |token| client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
+    let ask_one = |token| client.default_bucket().call(get("k"), &CallOptions::default(), token, &outbox).unwrap();
     let tickets: Vec<Ticket> = (0..20_000).map(ask_one).collect();
     tickets.into_iter().for_each(|ticket| client.withdraw(ticket));
     let stats = run(client.stats()).unwrap();

@@ -8,7 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::layout::{Layout, NodeIndex};
+use dynamo::{
+    layout::{Layout, NodeIndex},
+    upgrade::ClusterVersion,
+};
 use quorate::{Client, Error};
 
 use crate::support::{Cluster, NEVER, free_address, layout, run};
@@ -45,6 +48,19 @@ fn clusters_that_were_founded_when_rings_had_no_identity_of_their_own_are_told_a
             assert_eq!(error.code(), "wrong_cluster", "{error}");
         }
     });
+}
+
+#[test]
+fn a_node_that_is_too_old_is_refused_with_the_remedy() {
+    let cluster = Cluster::start(1);
+    for (version, system_ms, remedy) in [(4, 0, "Upgrade the cluster"), (3, 1, "quorate upgrade finalize")] {
+        *cluster.node(0).control.release.lock().unwrap() = (ClusterVersion(version), system_ms);
+        let error = run(cluster.builder().connect()).unwrap_err();
+        assert_eq!((error.code(), error.retryable()), ("unsupported", false), "{error}");
+        assert!(error.message().contains(remedy), "{error}");
+    }
+    *cluster.node(0).control.release.lock().unwrap() = (ClusterVersion(4), 1);
+    run(cluster.builder().connect()).unwrap();
 }
 
 #[test]

@@ -13,7 +13,7 @@ use dynamo::operation::Action;
 use futures_util::{FutureExt, StreamExt};
 use quorate::{
     Builder, Client, Error,
-    bridge::{Answer, Ask, CallOptions, Ended, Outbox, PutEntry, Request, Ticket},
+    bridge::{Answer, CallOptions, Ended, Outbox, PutEntry, Request, Ticket},
 };
 
 use crate::support::{Cluster, NEVER, TEST_TIMEOUT, run};
@@ -43,8 +43,8 @@ impl Seed {
 }
 
 fn put(client: &Client, outbox: &Arc<Outbox>, token: u64) -> Result<Ticket, Error> {
-    let put = Ask::Put(PutEntry::new(token.to_string(), "value"));
-    client.default_bucket().ask(put, &CallOptions::default(), token, outbox)
+    let put = Request::Put(PutEntry::new(token.to_string(), "value"));
+    client.default_bucket().call(put, &CallOptions::default(), token, outbox)
 }
 
 fn answers(outbox: &Outbox, count: usize) -> Vec<Ended> {
@@ -166,7 +166,7 @@ fn closing_during_the_attempt_finishes_accepted_writes() {
     let (cluster, seed, outbox) = (Cluster::start(1), Seed::new(), Outbox::new(|| {}));
     let client = seed.builder().lazy().unwrap();
     put(&client, &outbox, 0).unwrap();
-    client.default_bucket().ask(Ask::Close, &CallOptions::default(), 1, &outbox).unwrap();
+    client.default_bucket().call(Request::Close, &CallOptions::default(), 1, &outbox).unwrap();
     assert!(matches!(put(&client, &outbox, 2), Err(Error::ClientClosed(_))));
     drop(client);
     seed.answer(&cluster);
@@ -179,7 +179,7 @@ fn closing_ends_an_attempt_that_no_operation_waits_for() {
     let (seed, outbox) = (Seed::new(), Outbox::new(|| {}));
     let client = seed.builder().io_threads(2).lazy().unwrap();
     assert!(client.put("dropped", "value").now_or_never().is_none());
-    client.default_bucket().ask(Ask::Stats, &CallOptions::default(), 0, &outbox).unwrap();
+    client.default_bucket().call(Request::Stats, &CallOptions::default(), 0, &outbox).unwrap();
     let _connection = seed.0.accept().unwrap();
     run(client.close());
     assert!(matches!(answers(&outbox, 1)[0].result, Err(Error::ClientClosed(_))));

@@ -8,7 +8,7 @@ use dynamo::operation::{Action, ErrorCode, Failure};
 use futures_util::future::join_all;
 use quorate::{
     Bytes, Client, Error, Merged,
-    bridge::{Answer, Ask, CallOptions, Outbox, Waiter},
+    bridge::{Answer, CallOptions, Outbox, Request, Waiter},
 };
 
 use crate::{
@@ -173,10 +173,10 @@ fn one_that_never_came_to_its_turn_says_so() {
     let outbox = Outbox::new(|| {});
     // An update that takes long is overtaken by the next one; the last is too far back for that.
     for token in 0..50 {
-        let ahead = Ask::UpdateRead(begin(&client, 60_000));
-        client.default_bucket().ask(ahead, &CallOptions::default(), token, &outbox).unwrap();
+        let ahead = Request::UpdateRead(begin(&client, 60_000));
+        client.default_bucket().call(ahead, &CallOptions::default(), token, &outbox).unwrap();
     }
-    let error = ask_by_outbox(&client, Ask::UpdateRead(begin(&client, 50)), &CallOptions::default()).unwrap_err();
+    let error = ask_by_outbox(&client, Request::UpdateRead(begin(&client, 50)), &CallOptions::default()).unwrap_err();
     assert!(matches!(error, Error::Timeout(_)) && !error.maybe_applied(), "{error}");
     assert!(error.message().contains("other updates of the key"), "{error}");
 }
@@ -196,16 +196,16 @@ fn a_merge_that_failed_elsewhere_lets_the_next_one_on() {
     let client = run(cluster.client());
     let ask = |ask| {
         let waiter = Waiter::new();
-        client.default_bucket().ask(ask, &CallOptions::default(), 1, &waiter).unwrap();
+        client.default_bucket().call(ask, &CallOptions::default(), 1, &waiter).unwrap();
         waiter.wait(quorate_far()).unwrap().unwrap()
     };
     let failed = begin(&client, 60_000);
-    assert!(matches!(ask(Ask::UpdateRead(Arc::clone(&failed))), Answer::Values(_)));
+    assert!(matches!(ask(Request::UpdateRead(Arc::clone(&failed))), Answer::Values(_)));
     // The application keeps the update object, perhaps through an exception.
     failed.end();
     let next = begin(&client, 60_000);
-    assert!(matches!(ask(Ask::UpdateRead(Arc::clone(&next))), Answer::Values(_)));
-    assert!(matches!(ask(Ask::UpdateWrite(next, Merged::Value("v".into()))), Answer::Updated(Some(_))));
+    assert!(matches!(ask(Request::UpdateRead(Arc::clone(&next))), Answer::Values(_)));
+    assert!(matches!(ask(Request::UpdateWrite(next, Merged::Value("v".into()))), Answer::Updated(Some(_))));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::{
 
 use quorate::{
     Completer,
-    bridge::{Answer, Ask, CallOptions, Outbox, Sink, Waiter},
+    bridge::{Answer, CallOptions, Outbox, Request, Sink, Waiter},
 };
 
 use crate::support::{Cluster, run};
@@ -115,9 +115,9 @@ fn callers_that_come_back_at_once_or_a_little_later_never_wait_for_a_thread_that
             scope.spawn(move || {
                 let waiter = Waiter::new();
                 for round in 0..1500 {
-                    let ask = Ask::Get { key: "k".into(), without_values: false };
+                    let ask = Request::Get { key: "k".into(), without_values: false };
                     let options = CallOptions { timeout: Some(TEST_TIMEOUT), ..CallOptions::default() };
-                    client.default_bucket().ask(ask, &options, round, &waiter).unwrap();
+                    client.default_bucket().call(ask, &options, round, &waiter).unwrap();
                     let answer = waiter.wait(Instant::now() + TEST_TIMEOUT).expect("a wake was lost");
                     assert!(matches!(answer, Ok(Answer::Read(_))), "{answer:?}");
                     // One caller is alone for a while, so that the I/O thread stays awake for it.
@@ -127,7 +127,7 @@ fn callers_that_come_back_at_once_or_a_little_later_never_wait_for_a_thread_that
         }
     });
     let (waiter, began) = (Waiter::new(), Instant::now());
-    client.default_bucket().ask(Ask::Close, &CallOptions::default(), 0, &waiter).unwrap();
+    client.default_bucket().call(Request::Close, &CallOptions::default(), 0, &waiter).unwrap();
     assert!(matches!(waiter.wait(Instant::now() + TEST_TIMEOUT), Some(Ok(Answer::Closed))));
     assert!(began.elapsed() < TEST_TIMEOUT / 2, "{:?}", began.elapsed());
 }

@@ -40,7 +40,7 @@ pub fn builder(url: Url, identity: &Identity) -> Builder {
     let token = variable("QUORATE_TOKEN").filter(|_| !url.has_token());
     let builder = tls.builder().parsed_url(url);
     match identity.token_file.as_ref().filter(|path| !path.as_os_str().is_empty()).cloned() {
-        Some(path) => match piped_token(&path).or_else(|| utf_16_token(&path)) {
+        Some(path) => match piped_token(&path) {
             Some(token) => builder.token(token),
             None => builder.token_file(path),
         },
@@ -52,13 +52,7 @@ pub fn builder(url: Url, identity: &Identity) -> Builder {
 fn piped_token(path: &Path) -> Option<String> {
     static TOKEN: OnceLock<Option<String>> = OnceLock::new();
     let is_pipe = fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo());
-    is_pipe.then(|| TOKEN.get_or_init(|| fs::read_to_string(path).ok()).clone())?
-}
-
-/// The token in a file as PowerShell 5 saves it. The client reads only UTF-8.
-fn utf_16_token(path: &Path) -> Option<String> {
-    let bytes = path.is_file().then(|| fs::read(path).ok())?.filter(|bytes| str::from_utf8(bytes).is_err())?;
-    import::text(&bytes).ok().map(String::from)
+    is_pipe.then(|| TOKEN.get_or_init(|| quorate::read_token_file(path).ok()).clone())?
 }
 
 /// Reads an environment variable, treating an empty one as unset.

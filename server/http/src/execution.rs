@@ -21,7 +21,7 @@ use dynamo::{
     hlc,
     ident::{OpId, StoreKey},
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
-    released,
+    reserved,
     token::{ABSENT, is_sealed},
 };
 use futures_util::future::{join, join_all};
@@ -267,7 +267,7 @@ fn basis(context: Option<&Context>) -> Result<Basis, Problem> {
         None => Ok(Basis::Local),
         Some([]) => Ok(Basis::Beside),
         Some(context) => {
-            released::check_context(context)?;
+            reserved::check_context(context)?;
             Ok(Basis::Context(Bytes::copy_from_slice(context)))
         }
     }

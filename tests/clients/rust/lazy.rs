@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use quorate::{
     Client, ConflictRule, Level, NodeIndex, Session,
-    bridge::{Answer, Ask, CallOptions, Request, ScanOptions, Waiter},
+    bridge::{Answer, CallOptions, Request, ScanOptions, Waiter},
     testing::LocalCluster,
 };
 use quorate_tests::{TEST_TIMEOUT, run};
@@ -64,15 +64,23 @@ fn every_first_call_sees_the_real_layout() {
         bucket.call(request, &CallOptions::default(), 0, &waiter).expect("it is accepted");
         waiter.wait(Instant::now() + TEST_TIMEOUT + Duration::from_secs(1)).expect("an answer").expect("a success")
     };
-    let first = |ask_for: Ask| ask(&bucket("strong"), ask_for.into());
-    assert!(matches!(first(Ask::Increment("count".into(), 1)), Answer::Values(sum) if sum == ["4"]));
-    assert!(matches!(first(Ask::GetMany { keys: vec!["key".into()] }), Answer::Reads(reads) if reads[0].is_ok()));
-    assert!(matches!(first(Ask::Ping), Answer::Pings(pings) if pings.len() == 3));
-    assert!(matches!(first(Ask::Stats), Answer::Stats(stats) if stats.epoch > 0));
+    let first = |ask_for: Request| ask(&bucket("strong"), ask_for);
+    let increment = Request::Increment {
+        key: "count".into(),
+        by: 1,
+        bounds: (None, None),
+        ttl_if_new: None,
+        bucket_ttl: None,
+        magnitude_max: None,
+    };
+    assert!(matches!(first(increment), Answer::Values(sum) if sum == ["4"]));
+    assert!(matches!(first(Request::GetMany { keys: vec!["key".into()] }), Answer::Reads(reads) if reads[0].is_ok()));
+    assert!(matches!(first(Request::Ping), Answer::Pings(pings) if pings.len() == 3));
+    assert!(matches!(first(Request::Stats), Answer::Stats(stats) if stats.epoch > 0));
     let strong = bucket("strong");
     let update = strong.begin_update("count".into(), &CallOptions::default());
-    assert!(matches!(ask(&strong, Ask::UpdateRead(update).into()), Answer::Values(values) if values == ["4"]));
+    assert!(matches!(ask(&strong, Request::UpdateRead(update)), Answer::Values(values) if values == ["4"]));
     let safe = bucket("safe").level(Level::All);
-    let pages = safe.scan_pages(&ScanOptions::default());
-    assert!(matches!(ask(&safe, Ask::ScanPage(pages).into()), Answer::Page(page) if !page.is_empty()));
+    let pages = safe.scan_pages(ScanOptions::default());
+    assert!(matches!(ask(&safe, Request::ScanPage(pages)), Answer::Page(page) if !page.is_empty()));
 }

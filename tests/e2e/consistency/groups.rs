@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use quorate::{
     Bucket, Client, Error, Group, Held, Level, List, Marker, NodeIndex, Page, Scanned, Session,
-    bridge::{Answer, Ask, CallOptions, ListOptions, Request, ScanOptions, ScanRange, Waiter, WatchOptions},
+    bridge::{Answer, CallOptions, ListOptions, Request, ScanOptions, Waiter, WatchOptions},
 };
 use quorate_tests::{
     TEST_TIMEOUT,
@@ -185,10 +185,13 @@ async fn the_bridge_has_pages_and_cursors(db: &Client) {
     let call = |bucket: &Bucket, request: Request| {
         let waiter = Waiter::new();
         bucket.call(request, &CallOptions::default(), 0, &waiter).unwrap();
-        let Answer::Page(items) = waiter.wait(Instant::now() + TEST_TIMEOUT).unwrap().unwrap() else {
-            panic!("no page")
-        };
-        Page::from(items)
+        let mut page = Page::default();
+        match waiter.wait(Instant::now() + TEST_TIMEOUT).unwrap().unwrap() {
+            Answer::List(listed) => page = listed,
+            Answer::Page(items) => page.items = items,
+            other => panic!("{other:?}"),
+        }
+        page
     };
     let names = |page: &Page| -> Vec<String> {
         let names = page.items.iter().map(Scanned::name);
@@ -203,22 +206,23 @@ async fn the_bridge_has_pages_and_cursors(db: &Client) {
     assert_eq!([names(&first), names(&second)].concat(), ["chat room m1", "chat room other"]);
     assert_eq!(second.next, None);
 
-    let (mut range, mut scanned) = (ScanRange::default(), Vec::new());
-    (range.prefix, range.limit) = ("m".into(), Some(1));
-    let everything = ScanOptions { all_buckets: true, level: Some(Level::One), ..ScanOptions::default() };
-    while let page = call(&room, Ask::ScanPage(db.default_bucket().scan_pages_in(&everything, range.clone())).into())
+    let mut everything =
+        ScanOptions { all_buckets: true, prefix: "m".into(), limit: Some(1), ..ScanOptions::default() };
+    everything.call.consistency.set_level(Level::One);
+    let mut scanned = Vec::new();
+    while let page = call(&room, Request::ScanPage(db.default_bucket().scan_pages(everything.clone())))
         && let [only] = &page.items[..]
     {
-        range.after = only.cursor();
+        everything.after = only.cursor();
         scanned.extend(names(&page));
     }
     scanned.sort();
     assert_eq!(scanned, ["chat room m1", "chat room2 m0"]);
 
     let watch = room.watch_pages(WatchOptions::default());
-    assert!(call(&room, Ask::ScanPage(watch.clone()).into()).items.is_empty());
+    assert!(call(&room, Request::ScanPage(watch.clone())).items.is_empty());
     room.delete("other").await.unwrap();
-    while !names(&call(&room, Ask::ScanPage(watch.clone()).into())).contains(&"chat room other".to_owned()) {
+    while !names(&call(&room, Request::ScanPage(watch.clone()))).contains(&"chat room other".to_owned()) {
         watch.taken();
     }
 }

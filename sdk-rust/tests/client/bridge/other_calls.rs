@@ -8,7 +8,7 @@ use std::{
 
 use quorate::{
     Client, Error,
-    bridge::{self, Answer, Ask, Event, ScanOptions, Waiter},
+    bridge::{self, Answer, Event, Request, ScanOptions, Waiter},
 };
 
 use super::{ask, ask_by_outbox, drain, entry, outbox, put, within};
@@ -40,12 +40,12 @@ fn a_scan_comes_page_by_page_and_ends_with_an_empty_one() {
     let cluster = Cluster::start(3);
     let client = run(cluster.client());
     let entries = (0..700).map(|at| entry(&format!("key-{at:03}"), "value")).collect();
-    ask(&client, Ask::PutMany { entries }).unwrap();
+    ask(&client, Request::PutMany { entries }).unwrap();
     for values in [false, true] {
-        let pages = client.default_bucket().scan_pages(&ScanOptions { values, ..ScanOptions::default() });
+        let pages = client.default_bucket().scan_pages(ScanOptions { values, ..ScanOptions::default() });
         let mut keys = Vec::new();
         loop {
-            let Ok(Answer::Page(page)) = ask(&client, Ask::ScanPage(Arc::clone(&pages))) else { panic!() };
+            let Ok(Answer::Page(page)) = ask(&client, Request::ScanPage(Arc::clone(&pages))) else { panic!() };
             if page.is_empty() {
                 break;
             }
@@ -57,9 +57,9 @@ fn a_scan_comes_page_by_page_and_ends_with_an_empty_one() {
         assert_eq!(keys.len(), 700);
     }
     cluster.nodes.iter().for_each(|node| *node.control.scan_fails.lock().unwrap() = true);
-    let pages = client.default_bucket().scan_pages(&ScanOptions::default());
-    assert!(matches!(ask(&client, Ask::ScanPage(Arc::clone(&pages))), Err(Error::Unavailable(_))));
-    assert!(matches!(ask(&client, Ask::ScanPage(pages)), Ok(Answer::Page(page)) if page.is_empty()));
+    let pages = client.default_bucket().scan_pages(ScanOptions::default());
+    assert!(matches!(ask(&client, Request::ScanPage(Arc::clone(&pages))), Err(Error::Unavailable(_))));
+    assert!(matches!(ask(&client, Request::ScanPage(pages)), Ok(Answer::Page(page)) if page.is_empty()));
 }
 
 #[test]
@@ -93,13 +93,13 @@ fn a_page_survives_an_owner_that_does_not_answer_and_ends_in_time_when_none_does
     let cluster = Cluster::start(3);
     let client = run(cluster.client());
     let entries = (0..100).map(|at| entry(&format!("key-{at:03}"), "value")).collect();
-    ask(&client, Ask::PutMany { entries }).unwrap();
+    ask(&client, Request::PutMany { entries }).unwrap();
     *cluster.node(0).control.silent.lock().unwrap() = true;
-    let options = ScanOptions { timeout: Some(Duration::from_secs(10)), ..ScanOptions::default() };
-    let pages = client.default_bucket().scan_pages(&options);
+    let options = ScanOptions { call: within(10_000), ..ScanOptions::default() };
+    let pages = client.default_bucket().scan_pages(options.clone());
     let mut keys = 0;
     loop {
-        let Ok(Answer::Page(page)) = ask(&client, Ask::ScanPage(Arc::clone(&pages))) else {
+        let Ok(Answer::Page(page)) = ask(&client, Request::ScanPage(Arc::clone(&pages))) else {
             panic!("it has two more owners")
         };
         if page.is_empty() {
@@ -111,9 +111,8 @@ fn a_page_survives_an_owner_that_does_not_answer_and_ends_in_time_when_none_does
     *cluster.node(0).control.silent.lock().unwrap() = false;
     let client = run(cluster.builder_without_timeouts().connect()).unwrap();
     cluster.nodes.iter().for_each(|node| *node.control.silent.lock().unwrap() = true);
-    let pages =
-        client.default_bucket().scan_pages(&ScanOptions { timeout: Some(Duration::from_millis(300)), ..options });
-    assert!(matches!(ask(&client, Ask::ScanPage(pages)), Err(Error::Timeout(_))));
+    let pages = client.default_bucket().scan_pages(ScanOptions { call: within(300), ..options });
+    assert!(matches!(ask(&client, Request::ScanPage(pages)), Err(Error::Timeout(_))));
 }
 
 #[test]
@@ -122,7 +121,7 @@ fn a_ping_tells_of_each_node_also_when_one_is_silent_and_one_is_gone() {
     let client = run(cluster.builder_without_timeouts().connect()).unwrap();
     *cluster.node(1).control.silent.lock().unwrap() = true;
     cluster.node(2).kill();
-    let Ok(Answer::Pings(pings)) = ask_by_outbox(&client, Ask::Ping, &within(5_000)) else {
+    let Ok(Answer::Pings(pings)) = ask_by_outbox(&client, Request::Ping, &within(5_000)) else {
         panic!("it has an answer")
     };
     assert!(pings[0].took.is_ok());

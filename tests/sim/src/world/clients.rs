@@ -501,7 +501,8 @@ impl World {
 
 fn outline(operation: &Operation) -> String {
     let what = extended::outline(&operation.action);
-    let quorate::Consistency { level, r, w, n } = operation.consistency.into();
+    let Consistency { level, r, w, n, .. } = operation.consistency;
+    let [r, w] = [u8::from(r), u8::from(w)];
     format!("{what} {} {level:?} r{r} w{w} n{n}", String::from_utf8_lossy(&operation.address.key))
 }
 

@@ -79,6 +79,8 @@ pub struct Control {
     pub list_script: Mutex<Option<ListScript>>,
     /// Whether it reports that its ring is one of two regions.
     pub is_linked: Mutex<bool>,
+    /// The cluster version and the system clock that it reports in a handshake.
+    pub release: Mutex<(dynamo::upgrade::ClusterVersion, u64)>,
     /// Whether it never answers pings and requests for the keys of a partition.
     pub silent: Mutex<bool>,
     pub map: Arc<Map>,

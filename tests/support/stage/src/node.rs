@@ -11,8 +11,10 @@ use std::{
 use dynamo::{
     layout::{Layout, NodeIndex},
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use schema::{
+    admin_capnp::admin,
     convert::{self, HelloReply, NodeLimits, ReplyHeader, RequestHeader, ScanKey, ScanPage, Status},
     kv_capnp::kv,
     node_capnp::node,
@@ -47,6 +49,7 @@ impl Node {
             scan_pages: Mutex::default(),
             list_script: Mutex::default(),
             is_linked: Mutex::default(),
+            release: Mutex::new((ClusterVersion::NEWEST, 1)),
             silent: Mutex::default(),
             map,
         });
@@ -156,6 +159,11 @@ impl Service {
     }
 }
 
+/// Answers every administrative call as unimplemented.
+struct NoAdmin;
+
+impl admin::Server for NoAdmin {}
+
 impl node::Server for Service {
     async fn hello(self: Rc<Self>, _: node::HelloParams, mut results: node::HelloResults) -> capnp::Result<()> {
         let layout = self.control.layout.lock().unwrap().clone();
@@ -169,6 +177,7 @@ impl node::Server for Service {
             batch_bytes_max: 4 << 20,
             calls_in_flight_max: 256,
         };
+        let (version, system_ms) = *self.control.release.lock().unwrap();
         let hello = HelloReply {
             header: self.header(),
             protocol: 1,
@@ -180,12 +189,14 @@ impl node::Server for Service {
             process: 0,
             name: member.name.clone(),
             limits,
-            versions: None,
+            versions: Some(NodeVersions { supported: version, prepared: version, cluster: version }),
         };
         let mut reply = results.get().init_reply();
         hello.encode(reply.reborrow());
         let kv: kv::Client = capnp_rpc::new_client((*self).clone());
         reply.set_kv(kv);
+        reply.set_admin(capnp_rpc::new_client(NoAdmin));
+        reply.set_system_ms(system_ms);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use dynamo::{
     ident::{NodeId, OpId},
     layout::{Layout, Member, MemberState, NodeIndex, SLOT_EMPTY, spans::Spans},
     operation::{Basis, ErrorCode, Failure, Outcome, Receipt, Reply, Sibling, value_hash},
-    released::{Action, Consistency},
+    reserved::WireAction,
 };
 use serde_json::{Map, Value, json};
 
@@ -268,19 +268,19 @@ pub fn layout_as_json(name: &str, layout: &Layout) -> Value {
 }
 
 fn operation(node: usize, seen: &Seen) -> Value {
-    let action = Action::from(seen.operation.action.clone());
+    let action = WireAction::from(seen.operation.action.clone());
     let (name, basis, ttl_ms) = match &action {
-        Action::Get { without_values: false } => ("get", None, 0),
-        Action::Get { without_values: true } => ("exists", None, 0),
-        Action::Put { basis, ttl_ms, .. } => ("put", Some(basis), *ttl_ms),
-        Action::Delete { basis, .. } => ("delete", Some(basis), 0),
+        WireAction::Get { without_values: false } => ("get", None, 0),
+        WireAction::Get { without_values: true } => ("exists", None, 0),
+        WireAction::Put { basis, ttl_ms, .. } => ("put", Some(basis), *ttl_ms),
+        WireAction::Delete { basis, .. } => ("delete", Some(basis), 0),
     };
     let basis = basis.map(|basis| match basis {
         Basis::Local => "local",
         Basis::Beside => "beside",
         Basis::Context(_) => "context",
     });
-    let consistency = Consistency::from(seen.operation.consistency);
+    let consistency = seen.operation.consistency;
     json!({
         "node": format!("n{node}"),
         "do": name,
@@ -289,8 +289,8 @@ fn operation(node: usize, seen: &Seen) -> Value {
         "basis": basis,
         "ttl_ms": ttl_ms,
         "level": consistency.level.map(|level| format!("{level:?}").to_lowercase()),
-        "r": consistency.r,
-        "w": consistency.w,
+        "r": u8::from(consistency.r),
+        "w": u8::from(consistency.w),
         "n": consistency.n,
         "call": seen.call,
         "budget_ms": seen.budget_ms,

@@ -1,4 +1,4 @@
-//! Translates a language binding's call (an [`Ask`]) into client operations. A single operation is submitted directly,
+//! Translates a language binding's call (a [`Request`]) into client operations. A single operation is submitted directly,
 //! with the binding's result sink as its completion callback, so it needs no allocation or task.
 
 use std::{
@@ -15,8 +15,8 @@ use dynamo::{
 use futures_util::TryFutureExt;
 
 use super::{
-    Answer, Ask, CallOptions, DeleteEntry, GroupCall, Lease, LockCall, Pinged, PutEntry, Request, ScanOptions,
-    ScanPages, ScanRange, Sink, Ticket, WatchOptions, batch, groups, tasks,
+    Answer, CallOptions, DeleteEntry, GroupCall, Lease, LockCall, Pinged, PutEntry, Request, Sink, Ticket, batch,
+    groups, tasks,
 };
 use crate::{
     Bucket, Client, Completer, Error, Get, List, Lookup, Stored, deadline, expiry,
@@ -32,9 +32,9 @@ impl Bucket {
     ///
     /// `sink` receives the answer once, tagged with `token`. If this method returns an error, nothing was sent and
     /// `sink` receives nothing. Updates and scans use the options they were started with.
-    pub fn ask<S: Sink + 'static>(
+    pub fn call<S: Sink + 'static>(
         &self,
-        ask: Ask,
+        request: Request,
         options: &CallOptions,
         token: u64,
         sink: &Arc<S>,
@@ -42,45 +42,40 @@ impl Bucket {
         let defaults = self.defaults().with(options);
         let deadline = deadline::after(defaults.timeout);
         let call = CallBuilder { bucket: self, defaults, deadline, token, sink, update: None };
-        match ask {
-            Ask::Get { key, without_values } => call.one(call.operation(key, Action::Get { without_values })),
-            Ask::Exists { key } => call.exists(key, Action::Get { without_values: true }),
-            Ask::Put(entry) => call.one(call.put(entry)?),
-            Ask::Hold(entry, wait) => tasks::begin(&call.of_several(wait), move |bucket| async move {
-                defaults.for_strong(bucket).hold(entry, wait).await.map(Answer::Stored)
-            }),
-            Ask::CompareAndSet(entry, expected) => tasks::begin_ordered(&call.of_several(Duration::ZERO), |bucket| {
-                let bucket = defaults.for_strong(bucket).without_client_level();
-                bucket.put_if_equal(entry, expected).map_ok(Answer::Stored)
-            }),
-            Ask::Increment(key, by) => {
-                let increment = Request::Increment { key, by, ttl_if_new: None, bucket_ttl: None, magnitude_max: None };
-                self.call(increment, options, token, sink)
+        match request {
+            Request::Get { key, without_values } => call.one(call.operation(key, Action::Get { without_values })),
+            Request::Exists { key } => call.exists(key, Action::Get { without_values: true }),
+            Request::Put(entry) => call.one(call.put(entry)?),
+            Request::CompareAndSet(entry, expected) => {
+                tasks::begin_ordered(&call.of_several(Duration::ZERO), |bucket| {
+                    let bucket = defaults.for_strong(bucket).without_client_level();
+                    bucket.put_if_equal(entry, expected).map_ok(Answer::Stored)
+                })
             }
-            Ask::Delete(entry) => call.one(call.delete(entry)?),
-            Ask::GetMany { keys } => {
+            Request::Delete(entry) => call.one(call.delete(entry)?),
+            Request::GetMany { keys } => {
                 let get = |key| Ok(call.operation(key, Action::Get { without_values: false }));
                 batch::begin(&call, keys.into_iter().map(get), false, |replies| {
                     Answer::Reads(replies.map(|reply| reply.and_then(Lookup::from_reply)).collect())
                 })
             }
-            Ask::PutMany { entries } => {
+            Request::PutMany { entries } => {
                 batch::begin(&call, entries.into_iter().map(|entry| call.put(entry)), true, writes)
             }
-            Ask::DeleteMany { entries } => {
+            Request::DeleteMany { entries } => {
                 batch::begin(&call, entries.into_iter().map(|entry| call.delete(entry)), true, writes)
             }
-            Ask::UpdateRead(update) if !update.has_turn() => {
+            Request::UpdateRead(update) if !update.has_turn() => {
                 let call = call.step_of(&update);
                 tasks::begin(&call, |_| async move { update.read_in_turn().await.map(Answer::Values) })
             }
-            Ask::UpdateRead(update) => {
+            Request::UpdateRead(update) => {
                 let (operation, call) = (update.read(), call.step_of(&update));
                 call.translated(operation, move |reply| {
                     update.values(reply.and_then(Lookup::from_reply)).map(Answer::Values)
                 })
             }
-            Ask::UpdateWrite(update, merged) => {
+            Request::UpdateWrite(update, merged) => {
                 let call = call.step_of(&update);
                 match update.merged(merged)? {
                     Step::Done(ended) => tasks::begin(&call, |_| async move { Ok(Answer::Updated(ended)) }),
@@ -92,7 +87,7 @@ impl Bucket {
                     }),
                 }
             }
-            Ask::ScanPage(pages) => {
+            Request::ScanPage(pages) => {
                 let call = call.until(deadline::after(pages.timeout()));
                 let deadline = call.deadline;
                 tasks::begin(&call, move |bucket| async move {
@@ -104,154 +99,110 @@ impl Bucket {
                     pages.next().await.map(Answer::Page)
                 })
             }
-            Ask::Explain { key } => tasks::begin(&call, move |bucket| async move {
+            Request::Explain { key } => tasks::begin(&call, move |bucket| async move {
                 bucket
                     .timeout(defaults.timeout)
                     .explain(key)
                     .await
                     .map(|explanation| Answer::Explanation(Box::new(explanation)))
             }),
-            Ask::Stats => tasks::begin(&call, move |bucket| async move {
+            Request::Stats => tasks::begin(&call, move |bucket| async move {
                 Client::of(&bucket.timeout(defaults.timeout)).stats().await.map(|stats| Answer::Stats(Box::new(stats)))
             }),
-            Ask::Ping => tasks::begin(&call, move |bucket| ping(bucket, defaults)),
-            Ask::Close => Ok(tasks::close(&call)),
-        }
-    }
-
-    /// Like [`Bucket::ask`], for any [`Request`].
-    pub fn call<S: Sink + 'static>(
-        &self,
-        request: Request,
-        options: &CallOptions,
-        token: u64,
-        sink: &Arc<S>,
-    ) -> Result<Ticket, Error> {
-        let builder = || {
-            let defaults = self.defaults().with(options);
-            CallBuilder {
-                bucket: self,
-                defaults,
-                deadline: deadline::after(defaults.timeout),
-                token,
-                sink,
-                update: None,
-            }
-        };
-        match request {
-            Request::Ask(ask) => self.ask(ask, options, token, sink),
+            Request::Ping => tasks::begin(&call, move |bucket| ping(bucket, defaults)),
+            Request::Close => Ok(tasks::close(&call)),
             Request::Lock(lock, LockCall::Release) if lock.is_released() => {
                 // This needs no I/O thread, so it also succeeds after the client was closed.
-                let call = builder();
                 sink.expect(token, call.deadline, false);
                 sink.deliver(token, Ok(Answer::Values(Vec::new())));
                 sink.flush();
                 Ok(self.handle().shared.next_id().into())
             }
-            Request::Lock(lock, call) => {
+            Request::Lock(lock, step) => {
                 // The lock has deadlines of its own.
-                let answer = call.start(lock);
-                tasks::begin(&builder().of_several(Duration::MAX), move |_| answer)
+                let answer = step.start(lock);
+                tasks::begin(&call.of_several(Duration::MAX), move |_| answer)
             }
             Request::List(options) => {
-                let call = builder().of_several(Duration::ZERO);
-                let list = List::with(self, call.defaults, options);
-                tasks::begin(&call, |_| async move { list.stored().await.map(Answer::from) })
+                let list = List::with(self, defaults, options);
+                tasks::begin(&call.of_several(Duration::ZERO), |_| async move { list.stored().await.map(Answer::List) })
             }
             Request::SetScore(member, score, ttl) => {
-                let (call, entry) = (builder(), groups::ranking(self)?.entry(&member, score)?);
+                let entry = groups::ranking(self)?.entry(&member, score)?;
                 call.one(call.put(PutEntry { ttl, ..entry })?)
             }
             Request::SetBestScore(member, score, ttl) => {
-                let call = builder().of_several(Duration::ZERO);
-                let group = self.clone().consistency(options.consistency().into()).timeout(call.defaults.timeout);
+                let group = self.clone().consistency(options.consistency).timeout(defaults.timeout);
                 let ranking = groups::ranking(&ttl.into_iter().fold(group, Self::ttl))?;
                 let answer = |best| Answer::Values(vec![groups::decimal(best)]);
-                tasks::begin_ordered(&call, |_| ranking.start_set_best(&member, score).map_ok(answer))
+                tasks::begin_ordered(&call.of_several(Duration::ZERO), |_| {
+                    ranking.start_set_best(&member, score).map_ok(answer)
+                })
             }
             Request::RemoveMember(member) => {
                 crate::ranking::check_rule(self)?;
-                self.ask(Ask::Delete(DeleteEntry { key: member.into(), context: None }), options, token, sink)
+                call.one(call.delete(DeleteEntry { key: member.into(), context: None })?)
             }
             // A task would start too late to preserve this call's order among the calls on the member.
             Request::Group(GroupCall::Score(member)) if self.group_name().is_some() => {
-                let call = builder();
                 call.translated(call.operation(member.into(), Action::Get { without_values: false }), |reply| {
                     let score = score_of(Lookup::from_reply(reply?)?.siblings()).map_err(Error::from_failure)?;
                     Ok(Answer::Values(score.into_iter().map(groups::decimal).collect()))
                 })
             }
-            Request::Group(call) => {
-                let (asking, consistency) = (builder().of_several(Duration::MAX), options.consistency());
-                let timeout = asking.defaults.timeout;
-                tasks::begin(&asking, move |bucket| call.run(bucket.consistency(consistency.into()).timeout(timeout)))
-            }
-            Request::Ready => {
-                let call = builder();
-                let deadline = call.deadline;
-                tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
-                    bucket.handle().shared.ready(deadline).await.map(|()| Answer::Values(Vec::new()))
+            Request::Group(work) => {
+                let consistency = options.consistency;
+                tasks::begin(&call.of_several(Duration::MAX), move |bucket| {
+                    work.run(bucket.consistency(consistency).timeout(defaults.timeout))
                 })
             }
-            Request::Adapter(call) => {
-                tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket))
-            }
-            Request::Bucket(call) => {
-                if matches!(call, super::BucketCall::Ensure { .. } | super::BucketCall::EnsureWith(..)) {
-                    crate::buckets::Wanted::check_level(self.defaults().with(options).consistency)?;
+            Request::Ready => tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
+                bucket.handle().shared.ready(deadline).await.map(|()| Answer::Values(Vec::new()))
+            }),
+            Request::Adapter(work) => tasks::begin(&call.of_several(Duration::MAX), move |bucket| work.run(bucket)),
+            Request::Bucket(work) => {
+                if matches!(work, super::BucketCall::Ensure(..)) {
+                    crate::buckets::Wanted::check_level(defaults.consistency)?;
                 }
                 let limit = options.timeout;
-                tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket, limit))
+                tasks::begin(&call.of_several(Duration::MAX), move |bucket| work.run(bucket, limit))
             }
-            Request::Increment { key, by, ttl_if_new, bucket_ttl, magnitude_max } => {
-                let bounds = (None, None);
-                let increment = Request::IncrementWithin { key, by, bounds, ttl_if_new, bucket_ttl, magnitude_max };
-                self.call(increment, options, token, sink)
-            }
-            Request::IncrementWithin { key, by, bounds: (low, high), ttl_if_new, bucket_ttl, magnitude_max } => {
+            Request::Increment { key, by, bounds: (low, high), ttl_if_new, bucket_ttl, magnitude_max } => {
                 let bounds = crate::single_value::bounds(low.unwrap_or(i64::MIN)..=high.unwrap_or(i64::MAX))?;
-                let call = builder().of_several(Duration::ZERO);
-                let defaults = call.defaults;
-                tasks::begin_ordered(&call, |bucket| {
+                tasks::begin_ordered(&call.of_several(Duration::ZERO), |bucket| {
                     let bucket =
                         bucket_ttl.into_iter().fold(defaults.for_strong(bucket).without_client_level(), Self::ttl);
                     let total = bucket.add(key, by, bounds, ttl_if_new, magnitude_max);
                     total.map_ok(|total| Answer::Values(vec![total.to_string().into()]))
                 })
             }
-            Request::Idempotent(key, call) => {
+            Request::Idempotent(key, inner) => {
                 let bucket = self.clone().with_idempotency_key(Some(request::idempotency_key(&key)?));
-                bucket.call(*call, options, token, sink)
+                bucket.call(*inner, options, token, sink)
             }
-            Request::Expire(key, ttl) => {
-                let call = builder().of_several(Duration::ZERO);
-                let defaults = call.defaults;
-                tasks::begin_ordered(&call, |bucket| {
-                    defaults.for_strong(bucket).start_expire(key, ttl).map_ok(Answer::Exists)
-                })
-            }
+            Request::Expire(key, ttl) => tasks::begin_ordered(&call.of_several(Duration::ZERO), |bucket| {
+                defaults.for_strong(bucket).start_expire(key, ttl).map_ok(Answer::Exists)
+            }),
             Request::PutUntil(entry, time) => {
-                let call = builder();
                 let mut put = call.put(entry)?;
                 request::expire_at(&mut put.action, request::clock_at(time));
                 call.one(put)
             }
             Request::Touch(key, ttl) => {
                 request::check_ttl(Some(ttl))?;
-                builder().exists(key, expiry::touch(ttl))
+                call.exists(key, expiry::touch(ttl))
             }
             Request::GetAndRenew(key, ttl) => {
-                let call = builder().of_several(Duration::ZERO);
+                let call = call.of_several(Duration::ZERO);
                 let Operation { address, action, .. } = call.operation(key, Action::Get { without_values: false });
-                let get = Get(request::Request::new(Arc::clone(self.handle()), call.defaults, address, action));
+                let get = Get(request::Request::new(Arc::clone(self.handle()), defaults, address, action));
                 tasks::begin_ordered(&call, |_| get.start_renewing(ttl).map_ok(Answer::Read))
             }
             Request::Edit { key, kind, edits, ttl } => {
-                let call = builder();
-                call.one(call.operation(key, types::action(kind, edits, ttl.or(call.defaults.ttl))?))
+                call.one(call.operation(key, types::action(kind, edits, ttl.or(defaults.ttl))?))
             }
-            Request::View(key, kind) => builder().view(key, kind, |value| Ok(types::flatten(value))),
-            Request::Top(key, count) => builder().view(key, Kind::Map, move |value| {
+            Request::View(key, kind) => call.view(key, kind, |value| Ok(types::flatten(value))),
+            Request::Top(key, count) => call.view(key, Kind::Map, move |value| {
                 let top = types::top(value, count)?.into_iter();
                 Ok(top.flat_map(|(name, number)| [name.into(), number.to_string().into()]).collect())
             }),
@@ -260,40 +211,17 @@ impl Bucket {
 
     /// Returns a lease if the caller should drive `request` itself. Call this before [`Bucket::call`].
     pub fn lease_for(&self, request: &Request) -> Option<Lease> {
-        let is_read = matches!(request, Request::Ask(Ask::Get { .. } | Ask::Exists { .. }) | Request::View(..));
+        let is_read = matches!(request, Request::Get { .. } | Request::Exists { .. } | Request::View(..));
         is_read.then(|| self.handle().shared.lease())?
     }
 
     /// Starts an update on behalf of a language binding.
     ///
-    /// Send [`Ask::UpdateRead`], merge the values, and send [`Ask::UpdateWrite`] with the result. Repeat while the
+    /// Send [`Request::UpdateRead`], merge the values, and send [`Request::UpdateWrite`] with the result. Repeat while the
     /// answer is `None`. The timeout covers all rounds, including merging. Finally, call [`Update::end`], even if the
     /// merge failed.
     pub fn begin_update(&self, key: Bytes, options: &CallOptions) -> Arc<Update> {
         Arc::new(Update::new(self.clone(), key, self.defaults().with(options)))
-    }
-
-    /// Starts a scan on behalf of a language binding. Send [`Ask::ScanPage`] until a page is empty. The timeout applies
-    /// to each page.
-    pub fn scan_pages(&self, options: &ScanOptions) -> Arc<ScanPages> {
-        self.scan_pages_in(options, ScanRange::default())
-    }
-
-    /// Like [`Bucket::scan_pages`], for a subset of the keys. With a prefix, the timeout applies to each request to a
-    /// node, because finding the next matching key may take many requests.
-    pub fn scan_pages_in(&self, options: &ScanOptions, range: ScanRange) -> Arc<ScanPages> {
-        Arc::new(ScanPages::new(self, options, range))
-    }
-
-    /// Starts a watch on behalf of a language binding. Send [`Ask::ScanPage`] repeatedly to receive changes.
-    pub fn watch_pages(&self, options: WatchOptions) -> Arc<ScanPages> {
-        self.watch_pages_with(options, false, crate::Segment::WHOLE)
-    }
-
-    /// Like [`Bucket::watch_pages`], with the options `resync` and `segment` of a [`Watch`](crate::Watch).
-    #[doc(hidden)]
-    pub fn watch_pages_with(&self, options: WatchOptions, resync: bool, segment: crate::Segment) -> Arc<ScanPages> {
-        Arc::new(ScanPages::of_watch(self, options, resync, segment))
     }
 }
 
@@ -309,7 +237,7 @@ impl Client {
         self.shared().config.level.is_each_quorum()
     }
 
-    /// Cancels a pending call made with [`Bucket::ask`]. Its sink receives no answer, unless delivery is already in
+    /// Cancels a pending call made with [`Bucket::call`]. Its sink receives no answer, unless delivery is already in
     /// progress. A write that was already sent may still be applied.
     pub fn withdraw(&self, ticket: Ticket) {
         let shared = self.shared();
@@ -328,9 +256,9 @@ impl Defaults {
 
     /// These defaults, overridden by the options of one call.
     fn with(mut self, options: &CallOptions) -> Self {
-        self.consistency.override_with(options.consistency().into());
-        if options.n > 0 {
-            self.consistency.n = options.n;
+        self.consistency.override_with(options.consistency);
+        if options.consistency.n > 0 {
+            self.consistency.n = options.consistency.n;
         }
         self.timeout = options.timeout.unwrap_or(self.timeout);
         self
