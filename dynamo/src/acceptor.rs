@@ -9,8 +9,6 @@
 
 mod codec;
 
-use core::fmt;
-
 use bytes::Bytes;
 
 pub use codec::AcceptorDecodeError;
@@ -59,15 +57,22 @@ pub enum AcceptorReply {
 }
 
 /// Why an acceptor does not vote. Nothing was promised or accepted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AcceptorError {
     /// The parent layout does not name this node as an acceptor.
+    #[error("this node is not an acceptor in the current layout and did not vote; fetch the layout")]
     NotAcceptor,
     /// The node lost its stored promises, and votes again only on a later epoch.
+    #[error(
+        "this node's acceptor state is damaged, so it cannot vote until the next epoch; the other acceptors will \
+         decide"
+    )]
     PromisesLost,
     /// The proposed bytes are not a valid layout.
+    #[error("the proposal was not accepted: {0}")]
     Bytes(DecodeError),
     /// The proposed layout is not a valid successor of the current one.
+    #[error("the proposal was not accepted: {0}")]
     Succession(SuccessionError),
 }
 
@@ -157,20 +162,3 @@ impl Acceptor {
         (!is_acceptor).then_some(AcceptorReply::Failed(AcceptorError::NotAcceptor))
     }
 }
-
-impl fmt::Display for AcceptorError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotAcceptor => formatter
-                .write_str("this node is not an acceptor in the current layout and did not vote; fetch the layout"),
-            Self::PromisesLost => formatter.write_str(
-                "this node's acceptor state is damaged, so it cannot vote until the next epoch; the other acceptors \
-                 will decide",
-            ),
-            Self::Bytes(error) => write!(formatter, "the proposal was not accepted: {error}"),
-            Self::Succession(error) => write!(formatter, "the proposal was not accepted: {error}"),
-        }
-    }
-}
-
-impl core::error::Error for AcceptorError {}

@@ -233,45 +233,28 @@ pub fn check_names(bucket: &[u8], key: &[u8]) -> Result<(), NameError> {
 }
 
 /// Why no record can have some names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
+    #[error("bucket: a name must be 1 to {BUCKET_BYTES_MAX} bytes of [A-Za-z0-9._-]")]
     Bucket,
     /// The bucket's name is too long to append the suffix for items.
+    #[error("group: the name of a bucket with groups may have at most {} bytes", BUCKET_BYTES_MAX - 1)]
     BucketWithGroups,
+    #[error("group: a name must not be empty or contain a zero byte")]
     Group,
+    #[error("key: 0 bytes, but a key must be 1 to {KEY_BYTES_MAX} bytes")]
     EmptyKey,
     /// With the length of the key.
+    #[error("key: {0} bytes, but at most {KEY_BYTES_MAX} are allowed")]
     LongKey(usize),
     /// With the length of the group's name and the sort key together.
+    #[error("key: {0} bytes together with the group's name, but at most {max} are allowed", max = KEY_BYTES_MAX - 1)]
     LongItem(usize),
 }
 
 impl NameError {
     pub fn is_too_large(self) -> bool {
         matches!(self, Self::LongKey(_) | Self::LongItem(_))
-    }
-}
-
-impl fmt::Display for NameError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bucket => write!(formatter, "bucket: a name must be 1 to {BUCKET_BYTES_MAX} bytes of [A-Za-z0-9._-]"),
-            Self::BucketWithGroups => {
-                write!(
-                    formatter,
-                    "group: the name of a bucket with groups may have at most {} bytes",
-                    BUCKET_BYTES_MAX - 1
-                )
-            }
-            Self::Group => formatter.write_str("group: a name must not be empty or contain a zero byte"),
-            Self::EmptyKey => write!(formatter, "key: 0 bytes, but a key must be 1 to {KEY_BYTES_MAX} bytes"),
-            Self::LongKey(bytes) => write!(formatter, "key: {bytes} bytes, but at most {KEY_BYTES_MAX} are allowed"),
-            Self::LongItem(bytes) => write!(
-                formatter,
-                "key: {bytes} bytes together with the group's name, but at most {} are allowed",
-                KEY_BYTES_MAX - 1
-            ),
-        }
     }
 }
 

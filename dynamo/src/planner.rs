@@ -24,7 +24,6 @@ mod quorum_coverage;
 mod summary;
 
 use alloc::{collections::BTreeMap, string::String, vec, vec::Vec};
-use core::fmt;
 
 pub use change::{plan_change, plan_hash, plan_staged};
 pub use history::RingHistory;
@@ -195,63 +194,52 @@ fn choose_partition_bits(old: Option<&Layout>, zones: &Zones, replicas: u8) -> u
     bits
 }
 
+/// The start of every [`PlanError`] message.
+const NOT_PLANNED: &str = "nothing was planned";
+
 /// Why there is no plan. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     /// The old layout breaks a rule.
+    #[error("{NOT_PLANNED}: the current layout is invalid; fetch it again: {0}")]
     OldLayout(LayoutError),
     /// What is desired breaks a rule.
+    #[error("{NOT_PLANNED}: the requested layout is not possible: {0}")]
     Desired(LayoutError),
     /// The old layout is one of another cluster.
+    #[error("{NOT_PLANNED}: the current layout belongs to cluster {old:032x}, not {desired:032x}")]
     OtherCluster { old: u128, desired: u128 },
     /// Fewer partitions are desired than there are.
+    #[error(
+        "{NOT_PLANNED}: the ring has 2^{old} partitions, which can be split but not merged into 2^{desired}; use \
+         {old} or more"
+    )]
     PartitionBits { old: u8, desired: u8 },
     /// The staged changes contradict each other or the layout.
+    #[error("{NOT_PLANNED}: {0}")]
     Staging(StagingError),
     /// No change is staged that the layout does not have already.
+    #[error("{NOT_PLANNED}: no staged change affects the layout; stage a change first")]
     NothingStaged,
     /// A partition that is still moving would have to be moved again, and has too many active configurations already. A
     /// force-removal ([`crate::staging::Change::Lost`]) reduces them, and is always planned.
+    #[error(
+        "{NOT_PLANNED}: {partitions} partitions, including {partition}, have too many unfinished moves. Wait until \
+         `quorate ring transfers` is empty, then plan again. If a move is blocked by a permanently lost node, remove \
+         it with `quorate ring stage force-remove NODE`, which is never refused"
+    )]
     StillMoving {
         /// One such partition, under the old layout.
         partition: u32,
         partitions: u32,
     },
     /// The old layout's epoch is the largest number there is.
+    #[error("{NOT_PLANNED}: the current layout has reached the maximum epoch")]
     LastEpoch,
     /// The next layout would exceed what one ring supports.
+    #[error("{NOT_PLANNED}: {0}")]
     Limit(limits::Limit),
 }
-
-impl fmt::Display for PlanError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("nothing was planned: ")?;
-        match self {
-            Self::OldLayout(error) => write!(formatter, "the current layout is invalid; fetch it again: {error}"),
-            Self::Desired(error) => write!(formatter, "the requested layout is not possible: {error}"),
-            Self::OtherCluster { old, desired } => {
-                write!(formatter, "the current layout belongs to cluster {old:032x}, not {desired:032x}")
-            }
-            Self::PartitionBits { old, desired } => write!(
-                formatter,
-                "the ring has 2^{old} partitions, which can be split but not merged into 2^{desired}; use {old} or \
-                 more"
-            ),
-            Self::Staging(error) => error.fmt(formatter),
-            Self::NothingStaged => formatter.write_str("no staged change affects the layout; stage a change first"),
-            Self::StillMoving { partition, partitions } => write!(
-                formatter,
-                "{partitions} partitions, including {partition}, have too many unfinished moves. Wait until \
-                 `quorate ring transfers` is empty, then plan again. If a move is blocked by a permanently lost \
-                 node, remove it with `quorate ring stage force-remove NODE`, which is never refused"
-            ),
-            Self::Limit(limit) => limit.fmt(formatter),
-            Self::LastEpoch => formatter.write_str("the current layout has reached the maximum epoch"),
-        }
-    }
-}
-
-impl core::error::Error for PlanError {}
 
 /// The acceptors of a layout, ascending: as many as it may have, in as many zones as possible. Acceptors of the layout
 /// before come first, then its other members, then new nodes, each by index.

@@ -16,7 +16,8 @@ pub struct Segment {
 }
 
 /// The error for numbers or text that name no [`Segment`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected an index and a larger total; for example, four segments are 0/4 to 3/4")]
 pub struct InvalidSegment;
 
 impl Segment {
@@ -96,14 +97,6 @@ impl fmt::Display for Segment {
         write!(formatter, "{}/{}", self.index, self.total)
     }
 }
-
-impl fmt::Display for InvalidSegment {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("expected an index and a larger total; for example, four segments are 0/4 to 3/4")
-    }
-}
-
-impl core::error::Error for InvalidSegment {}
 
 #[cfg(test)]
 mod tests {

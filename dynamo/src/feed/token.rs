@@ -5,7 +5,6 @@
 //! cursor is `node u128 | gap u64 | shards u16 | (index u64, run u64)… | is_scanning u8 | store key if so`.
 
 use alloc::{collections::BTreeMap, vec::Vec};
-use core::fmt;
 
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -55,11 +54,15 @@ pub struct Cursor {
     pub gap: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
+    #[error("the token is damaged, or is not from a change feed")]
     Malformed,
+    #[error("the token is from another cluster or region")]
     OtherCluster,
+    #[error("the token is from the feed of another bucket")]
     OtherBucket,
+    #[error("the token is for segment {0}")]
     OtherSegment(Segment),
 }
 
@@ -155,16 +158,5 @@ impl Token {
             }
         }
         Some(token)
-    }
-}
-
-impl fmt::Display for TokenError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed => formatter.write_str("the token is damaged, or is not from a change feed"),
-            Self::OtherCluster => formatter.write_str("the token is from another cluster or region"),
-            Self::OtherBucket => formatter.write_str("the token is from the feed of another bucket"),
-            Self::OtherSegment(segment) => write!(formatter, "the token is for segment {segment}"),
-        }
     }
 }

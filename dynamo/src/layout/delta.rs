@@ -7,7 +7,6 @@
 //! or replication factor.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
-use core::fmt;
 
 use super::{
     BucketProperties, Layout, Member, NodeIndex,
@@ -53,16 +52,23 @@ pub struct Delta {
     pub spans: Spans,
 }
 
+/// The start of every [`DeltaError`] message.
+const NOT_APPLIED: &str = "cannot apply the layout delta; fetch the full layout";
+
 /// A delta could not be applied. Nothing was changed; fetch the layout itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaError {
     /// The delta is based on a different layout.
+    #[error("{NOT_APPLIED}: it applies to a different layout, at epoch {epoch}")]
     From { epoch: u64 },
     /// The delta names a member or partition that does not exist, or does not have N slots for each partition.
+    #[error("{NOT_APPLIED}: it refers to members or partitions that do not exist")]
     Place,
     /// The result failed validation.
+    #[error("{NOT_APPLIED}: {0}")]
     Layout(LayoutError),
     /// The result is not the layout that the delta names.
+    #[error("{NOT_APPLIED}: the result does not match the expected layout")]
     Hash,
 }
 
@@ -197,17 +203,3 @@ fn member_bytes(member: &Member) -> usize {
 fn bucket_bytes(buckets: &BTreeMap<String, BucketProperties>) -> usize {
     buckets.keys().map(|name| name.len() + PARTITION_BYTES).sum()
 }
-
-impl fmt::Display for DeltaError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("cannot apply the layout delta; fetch the full layout: ")?;
-        match self {
-            Self::From { epoch } => write!(formatter, "it applies to a different layout, at epoch {epoch}"),
-            Self::Place => formatter.write_str("it refers to members or partitions that do not exist"),
-            Self::Layout(error) => error.fmt(formatter),
-            Self::Hash => formatter.write_str("the result does not match the expected layout"),
-        }
-    }
-}
-
-impl core::error::Error for DeltaError {}

@@ -3,29 +3,37 @@
 //! planned one.
 
 use alloc::string::String;
-use core::fmt;
 
 use super::{
     Layout, MemberState, NodeIndex,
     spans::{Span, Spans},
 };
 
+/// The start of every [`SuccessionError`] message.
+const NOT_NEXT: &str = "the layout cannot follow the current one";
+
 /// Why a layout is not a valid successor of another. Nothing was changed; the layout must not be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuccessionError {
     /// The layout belongs to another cluster or generation, its epoch is not the next one, or it has a different
     /// parent.
+    #[error("{NOT_NEXT}: it was not planned from the latest layout; plan again")]
     Parent,
     /// It has fewer partitions.
+    #[error("{NOT_NEXT}: it has fewer partitions")]
     PartitionBits,
     /// A node's index was given to another node although it may still be in use, or an index is missing.
+    #[error("{NOT_NEXT}: node index {} is missing, or was reassigned while it may still be in use", .0.0)]
     NodeIndexReused(NodeIndex),
     /// A node came back although it was force-removed or has left.
+    #[error("{NOT_NEXT}: node {0:?} was permanently removed and cannot return, or would be removed too early")]
     RemovedNodeReturned(String),
     /// It keeps none of the acceptors that are still active.
+    #[error("{NOT_NEXT}: it keeps none of the acceptors that are still active")]
     NoCommonAcceptor,
     /// A partition's owners changed and its span does not say so, or the span omits configurations that may still be
     /// active.
+    #[error("{NOT_NEXT}: it has the wrong ownership epoch for partition {0}")]
     Span(u32),
 }
 
@@ -115,28 +123,3 @@ impl Layout {
             .map_or(Ok(()), |at| Err(SuccessionError::Span(at)))
     }
 }
-
-impl fmt::Display for SuccessionError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("the layout cannot follow the current one: ")?;
-        match self {
-            Self::Parent => formatter.write_str("it was not planned from the latest layout; plan again"),
-            Self::PartitionBits => formatter.write_str("it has fewer partitions"),
-            Self::NodeIndexReused(NodeIndex(at)) => {
-                write!(formatter, "node index {at} is missing, or was reassigned while it may still be in use")
-            }
-            Self::RemovedNodeReturned(name) => {
-                write!(
-                    formatter,
-                    "node {name:?} was permanently removed and cannot return, or would be removed too early"
-                )
-            }
-            Self::NoCommonAcceptor => formatter.write_str("it keeps none of the acceptors that are still active"),
-            Self::Span(partition) => {
-                write!(formatter, "it has the wrong ownership epoch for partition {partition}")
-            }
-        }
-    }
-}
-
-impl core::error::Error for SuccessionError {}

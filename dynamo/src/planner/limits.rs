@@ -1,8 +1,6 @@
 //! Limits on the size and the number of changes of one ring, which are lower than what the layout format can express.
 //! They apply only to new plans: an existing layout beyond them stays valid.
 
-use core::fmt;
-
 use crate::layout::{Layout, MemberState};
 
 /// Soon after this, the partitions quadruple, and the layout becomes too large to propose within its timeout.
@@ -17,11 +15,20 @@ pub const STRONG_EPOCH_MAX: u64 = 1 << 17;
 /// Bucket changes stop earlier, so that applications can't use up the epochs needed to replace failed nodes.
 pub const BUCKET_EPOCH_MAX: u64 = 120_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+const START_OVER: &str = "back it up and restore it into a new cluster";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Limit {
+    #[error("a ring supports at most {ACTIVE_NODES_MAX} nodes; put further nodes in another region")]
     Nodes,
+    #[error(
+        "the layout would exceed {} MiB; use fewer partitions, change fewer nodes at once, or add a region",
+        LAYOUT_BYTES_MAX >> 20
+    )]
     LayoutBytes,
+    #[error("a ring with strong buckets can't change buckets after epoch {BUCKET_EPOCH_MAX}; {START_OVER}")]
     BucketEpochs,
+    #[error("a ring with strong buckets can't change after epoch {STRONG_EPOCH_MAX}; {START_OVER}")]
     Epochs,
 }
 
@@ -45,29 +52,4 @@ pub fn check(old: &Layout, new: &Layout) -> Result<(), Limit> {
 pub fn bucket_epochs_left(layout: &Layout) -> Option<u64> {
     let is_near = layout.epoch >= BUCKET_EPOCH_MAX / 2 && layout.has_strong_bucket();
     is_near.then(|| BUCKET_EPOCH_MAX.saturating_sub(layout.epoch))
-}
-
-impl fmt::Display for Limit {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const START_OVER: &str = "back it up and restore it into a new cluster";
-        match self {
-            Self::Nodes => write!(
-                formatter,
-                "a ring supports at most {ACTIVE_NODES_MAX} nodes; put further nodes in another region"
-            ),
-            Self::LayoutBytes => write!(
-                formatter,
-                "the layout would exceed {} MiB; use fewer partitions, change fewer nodes at once, or add a region",
-                LAYOUT_BYTES_MAX >> 20
-            ),
-            Self::BucketEpochs => write!(
-                formatter,
-                "a ring with strong buckets can't change buckets after epoch {BUCKET_EPOCH_MAX}; {START_OVER}"
-            ),
-            Self::Epochs => write!(
-                formatter,
-                "a ring with strong buckets can't change after epoch {STRONG_EPOCH_MAX}; {START_OVER}"
-            ),
-        }
-    }
 }

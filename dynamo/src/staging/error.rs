@@ -5,7 +5,6 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use core::fmt;
 
 use super::Change;
 use crate::{
@@ -17,20 +16,35 @@ use crate::{
 };
 
 /// Why a change can't be staged, or the staged changes can't be planned. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StagingError {
     /// The change is invalid for any layout.
+    #[error("the change is not possible and was not staged: {0}")]
     Unsound(LayoutError),
     /// A node that has left or was force-removed can't rejoin: quorums did not include it, so its data may be silently
     /// stale.
+    #[error(
+        "node {0} was permanently removed and its data is stale; start it with an empty data directory to give it a \
+         new identity, or undo its staged change"
+    )]
     NodeRemoved(NodeId),
     /// Two nodes are staged to replace the same node.
+    #[error("two nodes are staged to replace node {old}; undo one of them, or have it join without replacing a node")]
     TwoReplacements { old: NodeId },
     /// A replacement is staged without the join of the new node.
+    #[error("node {new} is staged to replace node {old} but not to join; stage its join, or undo the replacement")]
     ReplacementMissing { old: NodeId, new: NodeId },
     /// The node to be replaced is not a member, or is already leaving.
+    #[error(
+        "node {old} can't be replaced, because it is not a member or is already leaving; have the new node join \
+         without replacing it"
+    )]
     NothingToReplace { old: NodeId },
     /// The change would alter the conflict rule of a strong bucket.
+    #[error(
+        "bucket {0} is strong, and a strong bucket cannot be changed to another conflict rule. Undo the change and \
+         use another bucket"
+    )]
     StrongBucket(String),
 }
 
@@ -78,42 +92,3 @@ fn check_joining(member: &Member) -> Result<(), LayoutError> {
     let zone = if member.zone.is_empty() { ANY_NAME.to_owned() } else { member.zone.clone() };
     check_member(&Member { zone, weight: member.weight.max(1), ..member.clone() })
 }
-
-impl fmt::Display for StagingError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unsound(error) => write!(formatter, "the change is not possible and was not staged: {error}"),
-            Self::NodeRemoved(node) => write!(
-                formatter,
-                "node {node} was permanently removed and its data is stale; start it with an empty data directory \
-                 to give it a new identity, or undo its staged change"
-            ),
-            Self::TwoReplacements { old } => {
-                write!(
-                    formatter,
-                    "two nodes are staged to replace node {old}; undo one of them, or have it join without \
-                     replacing a node"
-                )
-            }
-            Self::ReplacementMissing { old, new } => {
-                write!(
-                    formatter,
-                    "node {new} is staged to replace node {old} but not to join; stage its join, or undo the \
-                     replacement"
-                )
-            }
-            Self::StrongBucket(name) => write!(
-                formatter,
-                "bucket {name} is strong, and a strong bucket cannot be changed to another conflict rule. Undo the \
-                 change and use another bucket"
-            ),
-            Self::NothingToReplace { old } => write!(
-                formatter,
-                "node {old} can't be replaced, because it is not a member or is already leaving; have the new node \
-                 join without replacing it"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for StagingError {}

@@ -1,7 +1,7 @@
 //! Verifies a node's own certificate as its clients and peers would, so that the node can report a problem before
 //! connections fail.
 
-use std::{fmt, net::IpAddr};
+use std::net::IpAddr;
 
 use tokio_rustls::rustls::{
     CertificateError, Error,
@@ -24,7 +24,8 @@ const SERVER_ONLY: &str = "the node's certificate lacks the extended key usage c
                            to each other; public CAs no longer issue it, so use a private CA (`quorate certs`)";
 
 /// A reason why clients or other nodes refuse a node's certificate. It is displayed as a sentence for operators.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Defect {
     pub kind: DefectKind,
     message: String,
@@ -52,12 +53,6 @@ impl DefectKind {
             // The clock may be wrong, and peers may know the node by another address.
             Self::OutsideValidity | Self::WrongHost => false,
         }
-    }
-}
-
-impl fmt::Display for Defect {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.message)
     }
 }
 
