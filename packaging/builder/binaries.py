@@ -5,7 +5,6 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import pgo
 from .platforms import GLIBC, MACOS, Platform
 from .project import ROOT, TARGET_DIRECTORY, BuildError, run
 from .tools import tool
@@ -26,7 +25,7 @@ class Binaries:
     node_addon: Path
 
 
-def compile_for(platform: Platform, *, with_pgo: bool = False) -> Binaries:
+def compile_for(platform: Platform) -> Binaries:
     if not Path(run("rustc", "--print", "target-libdir", "--target", platform.triple).strip()).is_dir():
         raise BuildError(f"the Rust target is not installed; run: rustup target add {platform.triple}")
     cargo_home = os.environ.get("CARGO_HOME") or Path.home() / ".cargo"
@@ -54,12 +53,8 @@ def compile_for(platform: Platform, *, with_pgo: bool = False) -> Binaries:
     # This overrides the user's RUSTFLAGS, which could tie the packages to the local CPU.
     env["CARGO_ENCODED_RUSTFLAGS"] = "\x1f".join(flags)
     command += ["--locked", "--profile", "dist", *(f"--package={crate}" for crate in CRATES)]
-    output = TARGET_DIRECTORY / platform.triple / "dist"
-    if with_pgo:
-        pgo.build(command, env, output / "quorate")
-    else:
-        run(*command, env=env)
-    return binaries_in(output, platform)
+    run(*command, env=env)
+    return binaries_in(TARGET_DIRECTORY / platform.triple / "dist", platform)
 
 
 def compile_unoptimized(host: Platform) -> Binaries:

@@ -59,14 +59,13 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--target", choices=platforms.TRIPLES, metavar="TRIPLE", help=", ".join(platforms.TRIPLES))
     parser.add_argument("--out", type=Path, help="the output directory (default: dist, dist/TRIPLE or dev-packages)")
     parser.add_argument("--for-registry", action="store_true", help="let npm fetch platform packages from a registry")
-    parser.add_argument("--pgo", action="store_true", help="use profile-guided optimization, which compiles twice")
     arguments = parser.parse_args()
     if unknown := [kind for kind in arguments.kinds if kind not in KINDS]:
         parser.error(f"unknown kind: {', '.join(unknown)}")
     arguments.out = arguments.out or (DEV_OUTPUT if arguments.dev else RELEASE_OUTPUT / (arguments.target or ""))
     if arguments.dev:
-        if arguments.target or arguments.for_registry or arguments.pgo:
-            parser.error("--dev cannot be combined with --target, --for-registry or --pgo")
+        if arguments.target or arguments.for_registry:
+            parser.error("--dev cannot be combined with --target or --for-registry")
         if not set(arguments.kinds) <= set(DEV_KINDS):
             parser.error(f"--dev builds only {' and '.join(DEV_KINDS)}")
         if arguments.out.resolve().is_relative_to(RELEASE_OUTPUT.resolve()):
@@ -81,10 +80,8 @@ def build(arguments: argparse.Namespace) -> None:
     platform = Platform(arguments.target) if arguments.target else host
     if platform.is_linux != host.is_linux:
         raise BuildError(f"build {platform.triple} on {'Linux' if platform.is_linux else 'macOS'}")
-    if arguments.pgo and not platform.runs_on(host):
-        raise BuildError(f"--pgo runs the server, and this machine cannot run {platform.triple}")
     kinds = select(arguments, platform, host)
-    binaries = compile_unoptimized(host) if arguments.dev else compile_for(platform, with_pgo=arguments.pgo)
+    binaries = compile_unoptimized(host) if arguments.dev else compile_for(platform)
     with tempfile.TemporaryDirectory(prefix="quorate-packages-") as staging:
         release = Release(platform, host, binaries, Path(staging), timestamp(), arguments.for_registry, arguments.dev)
         for step in dict.fromkeys(step for kind in kinds for step in KINDS[kind].steps):

@@ -51,7 +51,7 @@ def test_an_old_node_is_reported_before_the_build(tmp_path, script, node):
     assert "Node 20.9 or later is required" in run_with_tools(tmp_path, script, node=node).stderr.splitlines()[0]
 
 
-@pytest.mark.parametrize("option", ["--out=dist", "--pgo", "--for-registry", "--target=x86_64-apple-darwin", "deb"])
+@pytest.mark.parametrize("option", ["--out=dist", "--for-registry", "--target=x86_64-apple-darwin", "deb"])
 def test_development_packages_cannot_pass_for_a_release(tmp_path, option):
     result = run_with_tools(tmp_path, f"packaging/build --dev {option}")
     assert "error: --dev" in result.stderr
