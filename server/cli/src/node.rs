@@ -70,7 +70,7 @@ pub struct Drain {
     wait: bool,
 
     /// Maximum time to wait with --wait.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "1m", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = arguments::duration)]
     wait_timeout: Duration,
 
     #[command(flatten)]

@@ -167,7 +167,7 @@ pub struct Run {
     /// Abandon data that exists only in unreadable records: each is replaced with the other owners' version, or
     /// removed. This applies only to records currently known to be unreadable, and waits for unreachable owners.
     /// Acknowledged writes may be lost.
-    #[arg(long = "allow-data-loss", alias = "accept-loss")]
+    #[arg(long = "allow-data-loss")]
     accept_loss: bool,
 
     /// Repair only this node. Can be repeated.
@@ -179,7 +179,7 @@ pub struct Run {
     wait: bool,
 
     /// Maximum time to wait with --wait.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "1h", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = arguments::duration)]
     wait_timeout: Duration,
 
     #[command(flatten)]

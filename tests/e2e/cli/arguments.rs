@@ -10,7 +10,7 @@ fn a_wrong_command_line_is_a_usage_error() {
         &["kv", "get"],
         &["kv", "put", "key"],
         &["kv", "put", "key", "value", "--value-file", "x"],
-        &["kv", "put", "key", "value", "--beside", "--context", "AA"],
+        &["kv", "put", "key", "value", "--as-sibling", "--context", "AA"],
         &["kv", "get", "key", "--level", "most"],
         &["kv", "get", "key", "-r", "8"],
         &["kv", "get", "key", "--timeout", "soon"],
@@ -68,30 +68,6 @@ fn help_names_every_command_and_every_exit_code() {
     for command in ["get", "put", "increment", "delete", "scan", "lock", "load", "dump", "verify"] {
         let help = run(&["kv", command, "--help"]).expect(0);
         assert!(help.text().contains("Examples:"), "{command} has no example");
-    }
-}
-
-/// Scripts that use the old names keep working, and the help shows only the current names.
-#[test]
-fn older_names_of_commands_and_options_work_and_are_not_shown() {
-    for (command, older) in [
-        (&["ring", "stage", "lost"][..], "stage lost"),
-        (&["ring", "stage", "replace", "--accept-loss"], "--accept-loss"),
-        (&["ring", "commit", "--accept-loss"], "--accept-loss"),
-        (&["ring", "commit", "--patience", "1s"], "--patience"),
-        (&["ring", "abort", "--accept-loss"], "--accept-loss"),
-        (&["ring", "abort", "--patience", "1s"], "--patience"),
-        (&["ring", "transfers", "--patience", "1s"], "--patience"),
-        (&["repair", "run", "--accept-loss"], "--accept-loss"),
-        (&["repair", "run", "--patience", "1s"], "--patience"),
-        (&["node", "drain", "--patience", "1s"], "--patience"),
-        (&["kv", "load", "--patience", "1s"], "--patience"),
-        (&["kv", "load", "--beside"], "--beside"),
-        (&["kv", "dump", "--patience", "1s"], "--patience"),
-        (&["kv", "put", "--beside"], "--beside"),
-    ] {
-        let help = run(&[command, &["--help"]].concat()).expect(0);
-        assert!(!help.text().contains(older), "{command:?}: {}", help.text());
     }
 }
 

@@ -69,7 +69,7 @@ pub struct Put {
     context: Option<String>,
 
     /// Add the value as a sibling instead of replacing the current values.
-    #[arg(long = "as-sibling", alias = "beside")]
+    #[arg(long = "as-sibling")]
     beside: bool,
 
     /// Write only if the key has no value; otherwise exit with code 8. Requires a strong bucket.

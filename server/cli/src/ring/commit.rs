@@ -40,7 +40,7 @@ pub struct CommitCommand {
     plan: [u8; 16],
 
     /// Allow partitions to lose a majority of their replicas. Writes stored only on those replicas are lost.
-    #[arg(long = "allow-data-loss", alias = "accept-loss")]
+    #[arg(long = "allow-data-loss")]
     accept_loss: bool,
 
     /// Commit although a majority of the acceptors is permanently lost. First run `quorate ring stage force-remove` for
@@ -53,7 +53,7 @@ pub struct CommitCommand {
     wait: bool,
 
     /// Maximum time to wait with --wait.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "24h", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = arguments::duration)]
     wait_timeout: Duration,
 
     #[command(flatten)]
@@ -167,7 +167,7 @@ pub struct Abort {
 
     /// With --yes, allow partitions to lose a majority of their replicas. This includes returning half or more of
     /// them to nodes that are down.
-    #[arg(long = "allow-data-loss", alias = "accept-loss", requires = "yes")]
+    #[arg(long = "allow-data-loss", requires = "yes")]
     accept_loss: bool,
 
     /// With --yes, wait until the rebalance has finished.
@@ -175,7 +175,7 @@ pub struct Abort {
     wait: bool,
 
     /// Maximum time to wait with --wait.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "24h", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = arguments::duration)]
     wait_timeout: Duration,
 
     #[command(flatten)]

@@ -83,7 +83,7 @@ enum StageCommand {
 
         /// Abandon the old node's replicas where too few others survive, so that quorums no longer wait for them.
         /// Writes stored only on that node are lost.
-        #[arg(long = "allow-data-loss", alias = "accept-loss")]
+        #[arg(long = "allow-data-loss")]
         accept_loss: bool,
 
         #[command(flatten)]
@@ -137,7 +137,7 @@ enum StageCommand {
     },
     /// Remove a permanently lost node without a handover, so that quorums no longer wait for its replicas. Writes
     /// stored only on that node are lost.
-    #[command(name = "force-remove", alias = "lost")]
+    #[command(name = "force-remove")]
     ForceRemove(Node),
     /// Discard the staged changes for a node, a bucket, the replica count or the partition count.
     Undo(Undo),

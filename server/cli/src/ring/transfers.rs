@@ -41,7 +41,7 @@ pub struct TransfersCommand {
     watch: bool,
 
     /// Maximum time to wait with --watch.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "24h", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = arguments::duration)]
     wait_timeout: Duration,
 
     #[command(flatten)]
