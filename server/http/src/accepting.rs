@@ -29,9 +29,6 @@ use super::{
 use server::WorkerHandle;
 use wire::{Arrivals, Certificate, Socket, Tls};
 
-/// The log target of earlier releases, on which operators' log filters rely.
-const LOG_TARGET: &str = "cli::http::accepting";
-
 /// How long a caller may take to begin TLS.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -73,13 +70,13 @@ pub(super) async fn accept(gateway: Arc<Gateway>, listener: TcpListener, mut sto
                 let serve = async move |worker: WorkerHandle| {
                     let _slot = slot;
                     if let Err(error) = serve(served, router, watcher, (stream, address), &worker).await {
-                        tracing::debug!(target: LOG_TARGET, %address, error, "an HTTP connection ended");
+                        tracing::debug!(%address, error, "an HTTP connection ended");
                     }
                 };
                 gateway.node.serve_on_worker(serve).await;
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "an HTTP connection could not be accepted");
+                tracing::warn!(%error, "an HTTP connection could not be accepted");
                 sleep(PAUSE_AFTER_ERROR).await;
             }
         }
