@@ -5,17 +5,7 @@ pub const DURATION_MS_MAX: u64 = 365 * 86_400_000;
 
 /// Formats a size with a binary unit: 512 B, 3.4 MiB.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if count < 1024 {
-        return format!("{count} B");
-    }
-    let mut value = count as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
+    bytesize::ByteSize(count).to_string()
 }
 
 /// A duration in its two largest units: 250ms, 7s, 1h 10m.

@@ -69,7 +69,7 @@ pub use resolver::Resolver;
 pub use socket::{limit_retransmission, listen_reuseport, tune};
 pub use stalls::StallLog;
 pub use tcp_info::acknowledge_now;
-pub use time::{TIMES, parse_seconds};
+pub use time::parse_seconds;
 pub use tls::{
     Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_resolved, open_within,
 };

@@ -1,27 +1,9 @@
 //! Parses human-readable durations, such as `500ms` and `1h30m`, for settings, the command line and URLs.
 
-/// The time units, each with its length in milliseconds.
-pub const TIMES: [(&str, f64); 19] = [
-    ("ms", 1.0),
-    ("milliseconds", 1.0),
-    ("s", 1e3),
-    ("sec", 1e3),
-    ("secs", 1e3),
-    ("second", 1e3),
-    ("seconds", 1e3),
-    ("m", 60e3),
-    ("min", 60e3),
-    ("mins", 60e3),
-    ("minute", 60e3),
-    ("minutes", 60e3),
-    ("h", 3_600e3),
-    ("hour", 3_600e3),
-    ("hours", 3_600e3),
-    ("d", 86_400e3),
-    ("day", 86_400e3),
-    ("days", 86_400e3),
-    ("w", 604_800e3),
-];
+use std::time::Duration;
+
+/// The longest unit. Months and years have no fixed length.
+const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
 /// Parses numbers with their units, such as 500ms, 7d and 1h30m. A number alone is in seconds.
 pub fn parse_seconds(text: &str) -> Result<f64, String> {
@@ -36,9 +18,10 @@ pub fn parse_seconds(text: &str) -> Result<f64, String> {
     while !rest.is_empty() {
         let unit_at = rest.find(|character| !is_digit(character)).unwrap_or(rest.len());
         let next_at = rest[unit_at..].find(is_digit).map_or(rest.len(), |at| unit_at + at);
-        let unit = rest[unit_at..next_at].trim();
-        let (_, milliseconds) = TIMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or(FORM)?;
-        seconds += number(&rest[..unit_at])? * milliseconds / 1e3;
+        // `humantime` only supplies the unit: it takes `M` for months and `1 5s` for 15s, and refuses some fractions.
+        let unit = rest[unit_at..next_at].to_ascii_lowercase().replace("milliseconds", "ms");
+        let unit = humantime::parse_duration(&format!("1{unit}")).ok().filter(|unit| *unit <= WEEK).ok_or(FORM)?;
+        seconds += number(&rest[..unit_at])? * (unit.as_nanos() as f64 / 1e6) / 1e3;
         rest = &rest[next_at..];
     }
     Ok(seconds)

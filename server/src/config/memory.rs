@@ -35,7 +35,7 @@ const RANKING_DIVISOR: u64 = 8;
 const BYTES_PER_WORKER: u64 = 32 << 20;
 
 /// The bytes of memory that the process may use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 pub struct MemoryLimit(u64);
 
 /// The limit is below the minimum.

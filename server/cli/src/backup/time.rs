@@ -14,7 +14,8 @@ pub(super) fn argument(text: &str) -> Result<String, String> {
 }
 
 /// Returns milliseconds since 1970. A future time is probably local time without an offset, and would select a backup
-/// taken after the mistake that the user wants to undo. It is refused, unless 0.3.0 accepted its format.
+/// taken after the mistake that the user wants to undo. It is refused, unless it is complete: a script may
+/// pass the current time of a clock that is ahead.
 pub(super) fn resolve(text: &str, now_ms: u64) -> Result<u64, String> {
     let (at_ms, now) = (parse(text, now_ms)?, clock(now_ms));
     if at_ms <= now_ms {

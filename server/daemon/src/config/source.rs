@@ -2,18 +2,18 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
-    path::{Path, PathBuf},
+    env,
+    path::{Path, PathBuf, absolute},
 };
 
-use server::config::{Config, Secret, check::check};
+use confique::Layer;
+use server::config::{Config, ConfigLayer, Secret, check::check};
 use store::Store;
 use toml::{Table, Value};
 
 use super::{
-    fields::{FIELDS, SECRET_FILE, level_notes},
     file,
-    paths::RawPath,
+    settings::{SETTINGS, Setting},
     unknown::unknown_setting,
     variables,
 };
@@ -27,28 +27,24 @@ pub struct Source {
 }
 
 /// All errors in a configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the configuration has {} error(s):\n  {}", errors.len(), errors.join("\n  "))]
 pub struct ConfigError {
     /// The messages, each in the form "key: what to do" and prefixed with its source.
     pub errors: Vec<String>,
 }
 
-/// The value of a key in one of the sources.
-struct Setting {
+/// A key and its value in one of the sources.
+struct Entry {
+    /// The file, the variable or "command line".
     place: String,
     key: String,
-    /// Candidate interpretations, most likely first.
-    values: Vec<Value>,
-    is_from_file: bool,
+    value: Written,
 }
 
-/// A path as it was written, with its source.
-struct PathSetting {
-    place: String,
-    path: PathBuf,
-    /// The path with the quotes around it, if it is not from a file.
-    quoted: Option<PathBuf>,
-    is_from_file: bool,
+enum Written {
+    InFile(Value),
+    Outside(String),
 }
 
 impl Source {
@@ -91,105 +87,39 @@ impl Source {
     /// Like [`Self::load`], and collects warnings about ambiguous values.
     pub fn load_with(&self, notes: &mut Vec<String>) -> Result<Config, ConfigError> {
         let mut errors = Vec::new();
-        let mut config = Config::default();
-        let mut data =
-            PathSetting { place: "data".into(), path: config.data.clone(), quoted: None, is_from_file: false };
-        let mut secret_file: Option<PathSetting> = None;
-        let mut accepted_file: Option<PathSetting> = None;
-        let mut tls_files: BTreeMap<&str, PathSetting> = BTreeMap::new();
-        for Setting { place, key, values, is_from_file } in self.settings(&mut errors) {
-            let Some(field) = FIELDS.iter().find(|field| field.key == key) else {
-                errors.push(format!("{place}: {}", unknown_setting(&key)));
-                continue;
-            };
-            let mut found = Vec::new();
-            let fits = |value: &&Value| match (field.read)(&mut config, value) {
-                Ok(()) => true,
-                Err(errors) => {
-                    found = errors;
-                    false
+        let entries = self.entries(&mut errors);
+        let mut given = ConfigLayer::empty();
+        let mut in_effect = BTreeMap::new();
+        for entry in &entries {
+            match entry.layer(notes) {
+                Ok(layer) => {
+                    given = layer.with_fallback(given);
+                    in_effect.insert(entry.key.as_str(), entry);
+                    // Of the two settings for the secret, the later source wins, as for all settings.
+                    if entry.key == "cluster.secret" {
+                        given.cluster.secret_file = None;
+                        in_effect.remove("cluster.secret_file");
+                    }
                 }
-            };
-            // Earlier releases keep the quotes of a flag or variable, and all nodes must have the same secret.
-            let is_secret = field.key == "cluster.secret";
-            let fitting = if is_secret { values.iter().rev().find(fits) } else { values.iter().find(fits) };
-            let Some(value) = fitting else {
-                errors.extend(found.into_iter().map(|error| format!("{place}: {key}: {error}")));
-                continue;
-            };
-            let text = value.as_str().unwrap_or_default();
-            let quoted = values.get(1).and_then(Value::as_str).filter(|_| values[0].is_str());
-            let written = |path: PathBuf| PathSetting {
-                place: format!("{place}: {key}"),
-                path,
-                quoted: quoted.map(PathBuf::from),
-                is_from_file,
-            };
-            match field.key {
-                "data" => data = written(config.data.clone()),
-                // Of the two settings for the secret, the later source wins, as for all settings.
-                "cluster.secret" => {
-                    secret_file = None;
-                    notes.extend(quoted.map(|_| {
-                        format!(
-                            "{place}: {key}: the quotes are part of the secret; remove them unless the other nodes \
-                             have them too"
-                        )
-                    }));
-                }
-                SECRET_FILE => secret_file = Some(written(text.into())),
-                "cluster.accepted_secrets_file" => accepted_file = Some(written(text.into())),
-                "tls.ca" | "tls.certificate" | "tls.key" => drop(tls_files.insert(field.key, written(text.into()))),
-                "log.level" => {
-                    let level = level_notes(text, &config.log.level);
-                    notes.extend(level.into_iter().map(|note| format!("{place}: {key}: {note}")));
-                }
-                _ => {}
+                Err(error) => errors.push(format!("{}: {error}", entry.place)),
             }
         }
-        match self.resolve(&data, Store::exists, notes) {
-            Ok(path) => config.data = path,
-            Err(error) => errors.push(error),
-        }
-        for (key, written) in tls_files {
-            let path = match key {
-                "tls.ca" => &mut config.tls.ca,
-                "tls.certificate" => &mut config.tls.certificate,
-                _ => &mut config.tls.key,
-            };
-            match self.resolve(&written, Path::exists, notes) {
-                Ok(resolved) => *path = resolved,
-                Err(error) => errors.push(error),
+        let mut config = Config::with_defaults(given);
+        errors.extend(self.resolve_paths(&mut config, &in_effect));
+        let cluster = &mut config.cluster;
+        if let Some(entry) = in_effect.get("cluster.accepted_secrets_file") {
+            match file::read_secrets(&cluster.accepted_secrets_file) {
+                Ok(secrets) => cluster.accepted_secrets = secrets,
+                Err(error) => errors.push(entry.describe(&error)),
             }
         }
-        if let Some(written) = accepted_file {
-            let path = self.resolve(&written, Path::exists, notes);
-            let read = path.and_then(|path| file::read_secrets(&path).map(|secrets| (path, secrets)));
-            match read {
-                Ok((path, secrets)) => {
-                    (config.cluster.accepted_secrets_file, config.cluster.accepted_secrets) = (path, secrets)
+        if let Some(entry) = in_effect.get("cluster.secret_file") {
+            match file::secret(&cluster.secret_file) {
+                Ok(secret) => {
+                    notes.extend(secret.starts_with('\u{feff}').then(|| entry.describe(MARK_IN_SECRET)));
+                    cluster.secret = Secret::new(secret);
                 }
-                Err(error) => errors.push(format!("{}: {error}", written.place)),
-            }
-        }
-        if let Some(written) = secret_file {
-            let read = self.resolve(&written, Path::exists, notes).and_then(|path| {
-                let secret = file::secret(&path).map_err(|error| format!("{}: {error}", written.place));
-                secret.map(|(secret, has_mark)| (path, secret, has_mark))
-            });
-            match read {
-                Ok((path, secret, has_mark)) => {
-                    config.cluster.secret_file = path;
-                    config.cluster.secret = Secret::new(secret);
-                    notes.extend(has_mark.then(|| {
-                        format!(
-                            "{}: the leading byte order mark is part of the secret; save the file without it unless \
-                             the other nodes have it too",
-                            written.place
-                        )
-                    }));
-                }
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(entry.describe(&error)),
             }
         }
         let is_found_by_flag = self.flags.iter().any(|(key, _)| key == "join.found");
@@ -210,86 +140,119 @@ impl Source {
         if errors.is_empty() { Ok(config) } else { Err(ConfigError { errors }) }
     }
 
-    fn resolve(
-        &self,
-        written: &PathSetting,
-        exists: impl Fn(&Path) -> bool,
-        notes: &mut Vec<String>,
-    ) -> Result<PathBuf, String> {
-        let PathSetting { place, path, quoted, is_from_file } = written;
-        if path.as_os_str().is_empty() {
-            // The checks report this.
-            return Ok(PathBuf::new());
-        }
-        let file = self.file.as_deref().filter(|_| *is_from_file);
-        let (path, note) = RawPath { path, file, quoted: quoted.as_deref() }
-            .resolve(exists)
-            .map_err(|error| format!("{place}: {error}"))?;
-        notes.extend(note.map(|note| format!("{place}: {note}")));
-        Ok(path)
-    }
-
-    /// All settings in the order in which they apply.
-    fn settings(&self, errors: &mut Vec<String>) -> Vec<Setting> {
-        let mut settings = Vec::new();
+    /// All entries in the order in which they apply.
+    fn entries(&self, errors: &mut Vec<String>) -> Vec<Entry> {
+        let mut entries = Vec::new();
         if let Some(path) = &self.file {
             match file::table(path) {
-                Ok(table) => flatten(&path.display().to_string(), "", &table, &mut settings),
+                Ok(table) => flatten(&path.display().to_string(), "", table, &mut entries),
                 Err(found) => errors.extend(found),
             }
         }
-        let outside = |place, key: &str, text: &str| Setting {
-            place,
-            key: key.to_owned(),
-            values: parse(text),
-            is_from_file: false,
-        };
-        for field in FIELDS {
-            let variable = variables::of(field);
-            if let Some(text) = self.environment.get(&variable) {
-                settings.push(outside(variable, field.key, text));
+        let outside =
+            |place, key: &str, text: &str| Entry { place, key: key.into(), value: Written::Outside(text.into()) };
+        for setting in SETTINGS.iter() {
+            if let Some(text) = self.environment.get(&setting.variable()) {
+                entries.push(outside(setting.variable(), &setting.key, text));
             }
         }
-        settings.extend(self.flags.iter().map(|(key, text)| outside("command line".into(), key, text)));
-        settings
+        entries.extend(self.flags.iter().map(|(key, text)| outside("command line".into(), key, text)));
+        entries
+    }
+
+    /// Makes all paths absolute, and returns the errors. A path in the file starts at that file's directory, and any
+    /// other at the working directory.
+    fn resolve_paths(&self, config: &mut Config, in_effect: &BTreeMap<&str, &Entry>) -> Vec<String> {
+        let mut errors = Vec::new();
+        let paths = [
+            ("data", &mut config.data),
+            ("tls.ca", &mut config.tls.ca),
+            ("tls.certificate", &mut config.tls.certificate),
+            ("tls.key", &mut config.tls.key),
+            ("cluster.secret_file", &mut config.cluster.secret_file),
+            ("cluster.accepted_secrets_file", &mut config.cluster.accepted_secrets_file),
+        ];
+        for (key, path) in paths.into_iter().filter(|(_, path)| !path.as_os_str().is_empty()) {
+            let entry = in_effect.get(key);
+            let (folder, literal) = match entry.map(|entry| &entry.value) {
+                Some(Written::InFile(_)) => (self.file.as_deref().and_then(Path::parent), path.clone()),
+                Some(Written::Outside(text)) => (None, text.into()),
+                None => (None, path.clone()),
+            };
+            let describe = |error: String| entry.map_or(format!("{key}: {error}"), |entry| entry.describe(&error));
+            match resolve(path.to_string_lossy().trim(), folder) {
+                Ok(resolved) => *path = resolved,
+                Err(error) => errors.push(describe(error)),
+            }
+            // A node that overlooks its data starts empty, and may found a second ring.
+            if key == "data" && Store::exists(&literal) && !Store::exists(path) {
+                errors.push(describe(format!(
+                    "this means {}, but the data is in {} below the working directory; use an absolute path",
+                    path.display(),
+                    literal.display()
+                )));
+            }
+        }
+        errors
     }
 }
 
-/// Parses a flag or variable both as TOML and as a bare string, because a name may look like a number.
-fn parse(text: &str) -> Vec<Value> {
-    let table: Result<Table, _> = format!("value = {text}").parse();
-    let toml = table.ok().and_then(|mut table| table.remove("value"));
-    toml.into_iter().chain([Value::String(text.to_owned())]).collect()
+const MARK_IN_SECRET: &str =
+    "the leading byte order mark is part of the secret; save the file without it unless the other nodes have it too";
+const QUOTES_IN_SECRET: &str = "the quotes are part of the secret; remove them unless the other nodes have them too";
+
+impl Entry {
+    fn layer(&self, notes: &mut Vec<String>) -> Result<ConfigLayer, String> {
+        let setting = Setting::named(&self.key).ok_or_else(|| unknown_setting(&self.key))?;
+        let value = match &self.value {
+            Written::InFile(value) => value.clone(),
+            // The secret is used verbatim, because all nodes must have the same one.
+            Written::Outside(text) if self.key == "cluster.secret" => {
+                let is_quoted = setting.value_of(text).as_str() != Some(text);
+                notes.extend(is_quoted.then(|| self.describe(QUOTES_IN_SECRET)));
+                text.as_str().into()
+            }
+            Written::Outside(text) => setting.value_of(text),
+        };
+        setting.layer(value).map_err(|error| format!("{}: {error}", self.key))
+    }
+
+    fn describe(&self, problem: &str) -> String {
+        format!("{}: {}: {problem}", self.place, self.key)
+    }
 }
 
 /// Converts sections to dotted keys. Tables that are values themselves (buckets) stay whole.
-fn flatten(place: &str, section: &str, table: &Table, settings: &mut Vec<Setting>) {
+fn flatten(place: &str, section: &str, table: Table, entries: &mut Vec<Entry>) {
     for (name, value) in table {
-        let key = if section.is_empty() { name.clone() } else { format!("{section}.{name}") };
+        let key = if section.is_empty() { name } else { format!("{section}.{name}") };
+        let is_section = SETTINGS.iter().any(|setting| setting.section == key);
         match value {
             // Descend into unknown sections too, so that each key gets a suggestion.
-            Value::Table(inner)
-                if (!inner.is_empty() || is_section(&key)) && !FIELDS.iter().any(|field| field.key == key) =>
-            {
-                flatten(place, &key, inner, settings);
+            Value::Table(inner) if (is_section || !inner.is_empty()) && Setting::named(&key).is_none() => {
+                flatten(place, &key, inner, entries);
             }
-            _ => {
-                settings.push(Setting { place: place.to_owned(), key, values: vec![value.clone()], is_from_file: true })
-            }
+            value => entries.push(Entry { place: place.to_owned(), key, value: Written::InFile(value) }),
         }
     }
 }
 
-/// Whether this is a known section. It may be empty in the file.
-fn is_section(key: &str) -> bool {
-    FIELDS.iter().any(|field| field.key.strip_prefix(key).is_some_and(|rest| rest.starts_with('.')))
+/// Expands `~`, and makes a path absolute. Refuses what would become a directory with a name such as `$HOME`.
+fn resolve(text: &str, folder: Option<&Path>) -> Result<PathBuf, String> {
+    let is_variable = |part: &str| {
+        part.strip_prefix('$').is_some_and(|name| name.starts_with(|c: char| c == '{' || c.is_ascii_alphabetic()))
+    };
+    let path = if text.contains("://") {
+        return Err("expected a path, not a URL; use an absolute path such as /srv/quorate".into());
+    } else if text.split('/').any(is_variable) {
+        return Err(format!("the variable in {text} is expanded only by shells; use an absolute path"));
+    } else if let Ok(rest) = Path::new(text).strip_prefix("~") {
+        let home = env::var_os("HOME").filter(|home| !home.is_empty());
+        Path::new(&home.ok_or("cannot expand ~ because HOME is not set; use an absolute path")?).join(rest)
+    } else if text.starts_with('~') {
+        return Err(format!("{text} is expanded only by shells; use an absolute path"));
+    } else {
+        folder.unwrap_or(Path::new("")).join(text)
+    };
+    absolute(path).map_err(|error| format!("cannot make the path absolute: {error}"))
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "the configuration has {} error(s):", self.errors.len())?;
-        self.errors.iter().try_for_each(|error| write!(formatter, "\n  {error}"))
-    }
-}
-
-impl std::error::Error for ConfigError {}

@@ -1,7 +1,7 @@
 //! Builds the error for an unknown configuration key, which suggests the setting that was probably meant and its
 //! section.
 
-use super::{fields::FIELDS, nearest::nearest};
+use super::settings::SETTINGS;
 
 /// Aliases: the names that other servers use for these settings.
 const ALIASES: [(&str, &str); 16] = [
@@ -26,7 +26,7 @@ const ALIASES: [(&str, &str); 16] = [
 /// The setting that an unknown key probably means; the key has dots or underscores.
 pub(super) fn suggest(key: &str) -> Option<&'static str> {
     let key = key.to_lowercase().replace('-', "_");
-    let keys = || FIELDS.iter().map(|field| field.key);
+    let keys = || SETTINGS.iter().map(|setting| setting.key.as_str());
     let same = |known: &str| known.replace('.', "_") == key.replace('.', "_");
     if let Some(known) = keys().find(|known| same(known)) {
         return Some(known);
@@ -45,7 +45,7 @@ pub(super) fn suggest(key: &str) -> Option<&'static str> {
 /// The error for an unknown key: which setting was probably meant, and in which section it belongs.
 pub(super) fn unknown_setting(key: &str) -> String {
     let inside: Vec<&str> =
-        FIELDS.iter().filter(|field| section(field.key) == key).map(|field| last(field.key)).collect();
+        SETTINGS.iter().filter(|setting| setting.section == key).map(|setting| setting.name).collect();
     if let [first, ..] = inside.as_slice() {
         return format!(
             "{key}: this is a section; write [{key}], followed by {}, such as {first} = …",
@@ -61,6 +61,12 @@ pub(super) fn unknown_setting(key: &str) -> String {
         (there, _) => format!(" `{}` belongs under [{there}]", last(known)),
     };
     format!("{key}: no such key; did you mean {known}?{place}")
+}
+
+/// The known name with the smallest edit distance, if that is small enough for a typo.
+fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let (distance, nearest) = known.map(|known| (strsim::levenshtein(name, known), known)).min()?;
+    (distance <= (nearest.len() / 3).max(2)).then_some(nearest)
 }
 
 fn last(key: &str) -> &str {

@@ -2,7 +2,7 @@
 //! injects), or misspelled settings.
 
 use super::{
-    fields::{FIELDS, Field},
+    settings::{SETTINGS, Setting},
     unknown::suggest,
 };
 
@@ -26,11 +26,6 @@ const OTHERS: [&str; 11] = [
 
 /// The protocols in Kubernetes and Docker service variables.
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
-
-/// The variable that sets a field.
-pub(super) fn of(field: &Field) -> String {
-    format!("{PREFIX}{}", field.key.replace('.', "_").to_uppercase())
-}
 
 /// Whether a variable may be meant as a setting of a node.
 pub(super) fn is_ours(name: &str, value: &str) -> bool {
@@ -64,24 +59,22 @@ pub(super) fn misspelt(name: &str) -> Option<String> {
         return None;
     }
     Some(match meant(name) {
-        Some(field) => format!("{name} is not a setting and has no effect; did you mean {}?", of(field)),
+        Some(setting) => format!("{name} is not a setting and has no effect; did you mean {}?", setting.variable()),
         None => format!("{name} is not a setting and has no effect; `quorate config default` lists all settings"),
     })
 }
 
 /// The error for a variable that looks like a setting without which a node would lose or expose its data.
 pub(super) fn hazard(name: &str) -> Option<String> {
-    let protects =
-        |field: &&Field| field.key == "data" || field.key.starts_with("tls.") || field.key.contains("secret");
-    let field = meant(name).filter(protects).filter(|_| !is_known(name))?;
-    Some(format!("{name} is not a setting; rename it to {}, or unset it", of(field)))
+    let protects = |it: &&Setting| it.key == "data" || it.section == "tls" || it.name.contains("secret");
+    let setting = meant(name).filter(protects).filter(|_| !is_known(name))?;
+    Some(format!("{name} is not a setting; rename it to {}, or unset it", setting.variable()))
 }
 
 fn is_known(name: &str) -> bool {
-    OTHERS.contains(&name) || FIELDS.iter().any(|field| of(field) == name)
+    OTHERS.contains(&name) || SETTINGS.iter().any(|setting| setting.variable() == name)
 }
 
-fn meant(name: &str) -> Option<&'static Field> {
-    let key = suggest(&name.strip_prefix(PREFIX).unwrap_or(name).to_lowercase())?;
-    FIELDS.iter().find(|field| field.key == key)
+fn meant(name: &str) -> Option<&'static Setting> {
+    Setting::named(suggest(name.strip_prefix(PREFIX).unwrap_or(name))?)
 }
