@@ -208,8 +208,8 @@ pub struct Cluster {
     /// ring; change it later with `quorate ring stage`.
     #[config(default = 3)]
     pub replicas: u8,
-    /// The cluster version that a new ring starts with; the latest if unset. With an earlier version, nodes can
-    /// roll back to the previous release until you finalize.
+    /// The cluster version of a new ring; the latest if unset. Version 4 lets the ring roll back to 0.4.0. A node
+    /// that has data ignores it.
     /// #version = 4
     #[config(deserialize_with = parse::version)]
     pub version: ClusterVersion,

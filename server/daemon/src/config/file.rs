@@ -23,7 +23,12 @@ pub(super) fn table(path: &Path) -> Result<Table, Vec<String>> {
     }
     let lines: Vec<&str> = text.split('\n').collect();
     let describe = |(index, error): (usize, toml::de::Error)| {
-        let hint = if lines[index].is_ascii() { "" } else { "; look for curly quotes and no-break spaces" };
+        // The parser's own words mislead here: it takes `n1` for a misspelled `nan`.
+        let hint = match lines[index] {
+            line if !line.is_ascii() => "; look for curly quotes and no-break spaces",
+            line if line.contains('=') => "; write text, sizes and durations in quotes",
+            _ => "",
+        };
         format!("{}: line {}: not TOML: {}{hint}", path.display(), index + 1, error.message())
     };
     Err(by_line.into_iter().map(describe).collect())

@@ -59,8 +59,9 @@ fn a_file_may_be_saved_as_editors_do() {
 fn syntax_errors_are_told_line_by_line_without_their_values() {
     refused(
         "name = n1\nworkers = 1\nmax_bytes = 20GB\ninsecure = True\ndata = “data”\nshards: 1\n",
-        &["line 1: not TOML: string values must be quoted", "line 3: ", "line 4: ", "line 5: ", "line 6: ", "curly"],
+        &["line 1: not TOML", "line 3: ", "line 4: ", "line 5: ", "line 6: ", "curly"],
     );
+    refused("name = n1\n", &["in quotes"]);
     refused("name\u{a0}= 'n1'\n", &["line 1: ", "no-break space"]);
     for secret in ["open-sesame-open-sesame", "12345678901234567", "['open-sesame']"] {
         let errors = load(format!("[cluster]\nsecret = {secret}\n")).unwrap_err();
