@@ -1,5 +1,5 @@
 //! The Paxos acceptor for ring changes. Each layout (the assignment of partitions to nodes) names the acceptors that
-//! vote on the next one (`docs/concepts/protocol.md`, "Changing the ring").
+//! vote on the next one (`docs/design/membership.md`).
 //!
 //! Each layout version, or epoch, is a separate instance of single-decree Paxos. Nothing carries over between
 //! instances, so a node drops its state once it learns the decision. The caller must make [`Acceptor::encode`] durable

@@ -2,7 +2,7 @@
 //!
 //! Reads that are submitted together go to the same owner, because an RPC costs far more than one more read in it. If
 //! zones are far apart, a write goes to the owner in the client's zone, which forwards it to the usual coordinator.
-//! That saves a cross-zone round trip (`docs/concepts/protocol.md`, "Distant zones").
+//! That saves a cross-zone round trip (`docs/design/requests.md`, "Distant zones").
 
 use std::time::{Duration, Instant};
 
