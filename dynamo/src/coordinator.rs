@@ -8,9 +8,8 @@
 //! driver can acknowledge too early. Operations are independent and unordered, and a late, duplicated or forged
 //! response matches no operation ([`CallId`]). An operation runs to completion even if its client disconnects.
 //!
-//! This file defines the inputs and effects, and holds the operations and their timers. An operation begins in
-//! `start.rs` and then passes through the stages listed in `stage.rs`. Stages share the state in `context.rs`, and are
-//! grouped by kind of operation:
+//! This file holds the operations and their timers. An operation begins in `start.rs` and then passes through the
+//! stages listed in `stage.rs`. Stages share the state in `state.rs`, and are grouped by kind of operation:
 //!
 //! * `reads/`: quorum reads, hedged requests and read repair.
 //! * `writes/`: puts and deletes, sloppy quorums and hints, and the read that precedes some writes.
@@ -26,285 +25,55 @@ use slab::Slab;
 
 use crate::{
     bug::{self, Bug},
-    command::Command,
-    crdt::retention::Bounds,
     custody::Custody,
-    hint::HintOperation,
     ident::StoreKey,
-    layout::{NodeIndex, View},
+    layout::NodeIndex,
     operation::{Failure, Outcome, Receipt, Reply},
     quorum::ReplicaSet,
     region_role::RegionRole,
-    replica::{Minted, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
     tick::Tick,
     token::TokenKey,
     upgrade::{ClusterVersion, Feature},
-    version::applied::LANES_MAX,
 };
 
 mod call;
+mod checkpoint_cache;
+mod config;
 mod consistency;
-mod context;
+mod counters;
 mod deadlines;
 mod distances;
+mod effects;
 mod failure;
 mod forward;
+mod missed_writes;
 mod reads;
 mod regions;
+mod responsiveness;
 mod route;
 mod stage;
 mod start;
+mod state;
 mod strong;
 mod view_cache;
 mod writes;
 
 pub use call::CallId;
+pub use config::CoordinatorConfig;
+pub use counters::Counters;
+pub use effects::{Effect, ForwardFailed, Heartbeat, Input, LocalWrite, PeerCallResult, RegionWork, RequestId};
+pub use missed_writes::HEARTBEAT_MS;
 pub use reads::local_get::LocalGet;
-pub use regions::{LocalWrite, RegionWork};
 pub use strong::replies::stale_stamp;
-pub use writes::absences::{HEARTBEAT_MS, Heartbeat};
 pub use writes::slow_disks::is_disk_slower;
 
 use call::Calls;
-use context::{OperationState, Shared, Transition};
 use deadlines::Deadlines;
 use reads::write_back::WriteBackStage;
 use stage::{PendingOperation, Stage};
 use start::Request;
-
-#[derive(Clone, Debug)]
-pub struct CoordinatorConfig {
-    /// This node's index in the newest layout; `None` while it has no index, in which case it forwards every operation.
-    pub me: Option<NodeIndex>,
-    /// The newest layout, and the older ones whose configurations may still be active.
-    pub ring: Arc<Ring>,
-    pub token_key: TokenKey,
-    /// Additional keys with which context tokens are accepted, such as the one derived from the previous cluster
-    /// secret.
-    pub accepted_token_keys: Vec<TokenKey>,
-    /// The seed of this worker's Paxos proposer IDs in strong buckets. It is random, and drawn anew for every worker at
-    /// every process start.
-    pub proposer: u64,
-    /// Whether the cluster version has [`Feature::Stamps`]: strong writes are identified by client timestamps.
-    pub has_stamps: bool,
-    /// Whether the cluster version has [`Feature::Fences`]: records can hold write fences, which reject late attempts.
-    pub has_fences: bool,
-    pub custody: Custody,
-    /// How many lanes (sequences of one client's writes) a strong key remembers to recognize retries; at most
-    /// [`LANES_MAX`].
-    pub lanes_max: usize,
-    /// Limits on the history of retries and removals that counters, sets and maps retain.
-    pub update_bounds: Bounds,
-    /// Longest value of a put, in bytes. The same as the replica's limit.
-    pub value_bytes_max: u64,
-    /// The maximum number of operations whose clients wait for a reply. Above it, new ones are refused with
-    /// `Overloaded` before anything is done.
-    pub operations_max: usize,
-    /// The maximum number of operations that have replied and still wait for late answers: reads for read repair,
-    /// writes to leave hints for owners that fail. Above it, operations end with their reply, and replicas that are
-    /// behind are repaired by a later read or by sync.
-    pub late_replies_max: usize,
-    /// The same limit, as the total size in bytes of the records that these operations hold.
-    pub late_replies_bytes_max: usize,
-    /// Longest duration of an operation in milliseconds, even if its client allows more. It bounds how long its state
-    /// is kept.
-    pub timeout_max_ms: u64,
-    /// After this many milliseconds, a read that has no reply yet asks one more owner for its record, and an operation
-    /// at consistency `available` replaces owners that have not answered by fallbacks; then again after twice, four
-    /// times as many, and so on. 0 for never. Choose it above the usual p95 of a replica's answer, or too many
-    /// operations send additional requests. The round trip to distant owners is added to it.
-    pub hedge_after_ms: u64,
-    /// Whether reads are hedged sooner when a peer sends nothing at all, and avoid it meanwhile.
-    pub avoids_silence: bool,
-    /// How many gets in a burst also ask the owners beyond R, for read repair. Of further gets, only a sample does.
-    pub repair_burst: u64,
-}
-
-impl CoordinatorConfig {
-    /// The limits of a server's worker.
-    pub fn new(me: Option<NodeIndex>, ring: Arc<Ring>, token_key: TokenKey) -> Self {
-        Self {
-            me,
-            ring,
-            token_key,
-            accepted_token_keys: Vec::new(),
-            proposer: 0,
-            has_stamps: false,
-            has_fences: false,
-            custody: Custody::OFF,
-            lanes_max: LANES_MAX,
-            update_bounds: Bounds::DEFAULT,
-            value_bytes_max: 1 << 20,
-            // 64 full batches: with more, a worker of one core can't answer within a usual timeout.
-            operations_max: 65_536,
-            // As many again: each costs a few hundred bytes and the record that was read.
-            late_replies_max: 65_536,
-            // Little compared with what clients may have in flight; 65,536 records of one kilobyte.
-            late_replies_bytes_max: 64 << 20,
-            timeout_max_ms: 60_000,
-            hedge_after_ms: 100,
-            avoids_silence: true,
-            // A full batch.
-            repair_burst: 1_024,
-        }
-    }
-}
-
-/// Chosen by the driver for a client operation and returned with its reply. The coordinator does not interpret it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
-
-#[derive(Clone, Debug)]
-pub enum Input {
-    /// A request of a client, or of a node that forwards one.
-    Client {
-        request: RequestId,
-        operation: Command,
-        hops: u8,
-        deadline: Tick,
-        /// The current time in milliseconds since 1970.
-        now_wall_ms: u64,
-    },
-    /// A request of a client that chose this node without knowing the ring. A write goes on to the owner that a client
-    /// with the ring would have chosen, so that writes of one key have one coordinator.
-    Unrouted { request: RequestId, operation: Command, deadline: Tick, now_wall_ms: u64 },
-    /// The answer to [`Effect::LocalRead`].
-    LocalRead { call: CallId, result: ReplicaReply },
-    /// A version was minted here and is not committed yet: it may be sent to the other replicas, but not be
-    /// acknowledged.
-    Minted {
-        /// That of the [`Effect::LocalWrite`] or [`Effect::LocalHint`].
-        call: CallId,
-        minted: Minted,
-    },
-    /// The answer to [`Effect::LocalWrite`] or [`Effect::LocalHint`], after the commit.
-    LocalWrite { call: CallId, outcome: ReplicaReply },
-    /// The result of an [`Effect::Peer`].
-    Peer { call: CallId, result: PeerCallResult },
-    /// The result of an [`Effect::Forward`].
-    Forwarded {
-        call: CallId,
-        /// The other node's reply, or why there is none.
-        result: Result<Reply, ForwardFailed>,
-    },
-    /// The driver's circuit breaker for a peer opened or closed. A peer is regarded as reachable until its breaker
-    /// opens.
-    PeerState { node: NodeIndex, reachable: bool },
-    /// About how long a write waits for a node's disk: measured for this node, reported by the others. A disk is
-    /// regarded as fast until this input reports otherwise.
-    Disk { node: NodeIndex, wait_ms: u32 },
-    /// The network's round-trip time to a peer; 0 if it is too short to matter.
-    Distance { node: NodeIndex, round_trip_ms: u32 },
-    /// The view of one of this node's partitions, as durably stored in its metadata row.
-    View { view: View },
-    /// [`Coordinator::next_deadline`] has been reached.
-    Deadline,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerCallResult {
-    Answered(ReplicaReply),
-    /// It was not sent, so the peer did nothing.
-    NotSent,
-    /// It was sent and no answer will come, so it is unknown whether the peer carried it out.
-    Unanswered,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForwardFailed {
-    /// Whether it was sent, so that the other node may have carried it out.
-    pub sent: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// Read from a snapshot of the local store; answered by [`Input::LocalRead`]. A cold record may take longer than a
-    /// peer's answer.
-    LocalRead {
-        call: CallId,
-        /// A `Read` or `Digest` of the record, or a `ReadHint` of this node's hints for the key.
-        operation: ReplicaRequest,
-    },
-    /// Pass to the store's writer; answered by [`Input::Minted`] (for a mint, as soon as the version exists) and
-    /// [`Input::LocalWrite`] (after the commit).
-    LocalWrite {
-        /// `None` for a repair, which needs no answer.
-        call: Option<CallId>,
-        operation: WriteOperation,
-    },
-    /// Pass to the writer of this node's hints; answered like [`Effect::LocalWrite`].
-    LocalHint {
-        /// `None` for a hint that needs no answer.
-        call: Option<CallId>,
-        operation: HintOperation,
-    },
-    /// Send to a peer; answered by [`Input::Peer`]. The driver batches the operations of one step by peer.
-    Peer {
-        to: NodeIndex,
-        /// `None` for a repair, which needs no answer and is the first to be dropped under load.
-        call: Option<CallId>,
-        operation: ReplicaRequest,
-    },
-    /// Forward a client's operation to another node's `Kv` with one hop more, because this node should not coordinate
-    /// it. Answered by [`Input::Forwarded`].
-    Forward { call: CallId, to: NodeIndex, operation: Box<Command>, deadline: Tick },
-    /// Fetch the layout of this epoch from a node that has it: an operation needs it, or a peer reported it. The driver
-    /// passes the result to [`Coordinator::set_ring`].
-    FetchLayout { epoch: u64 },
-    /// Reply to the client. Every [`Input::Client`] has exactly one reply, at its deadline at the latest.
-    Reply { request: RequestId, reply: Reply },
-    /// Pass to the replicator. Work with a request takes the place of that request's [`Effect::Reply`].
-    Regions(RegionWork),
-}
-
-/// Totals since the start, for monitoring and for tests that check that a case occurred.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
-    /// Merged objects sent to owners that were behind (read repair).
-    pub repairs: u64,
-    /// Records fetched after the reply because only their digest was known.
-    pub fetches: u64,
-    /// Puts without a context that first merged newer records of other owners into this node's.
-    pub caught_up: u64,
-    /// Records requested from a further node because another failed to return its own.
-    pub upgrades: u64,
-    /// Additional requests sent because a node was slow.
-    pub hedges: u64,
-    /// Hedges that were due and not sent, because their budget was used up.
-    pub hedges_withheld: u64,
-    /// Hints sent to fallbacks, for owners that failed.
-    pub hints: u64,
-    /// Hints that a fallback refused, or did not confirm.
-    pub hints_refused: u64,
-    /// Reads of hints, at fallbacks or here.
-    pub hints_read: u64,
-    pub coordinated_as_fallback: u64,
-    /// Records that failed verification, here or at a peer.
-    pub corrupt: u64,
-    /// Answers that matched no operation: late, duplicated or forged.
-    pub unclaimed: u64,
-    pub forwarded: u64,
-    /// Of these, writes that an owner with a slow disk forwarded to one with a faster disk.
-    pub slow_disk_avoided: u64,
-    /// Forwarded writes whose second copy was confirmed in this zone.
-    pub witnessed: u64,
-    /// Restarts of operations because a replica reported a newer view, or a witness did not confirm a write.
-    pub renewals: u64,
-    /// Times that an operation had to wait for a layout.
-    pub parked: u64,
-    pub timeouts: u64,
-    /// Operations refused because too many clients were waiting.
-    pub overloads: u64,
-    /// Attempts in strong buckets that other proposers forestalled.
-    pub register_retries: u64,
-    /// Operations that ended with their reply because too many others were waiting for late answers.
-    pub late_replies_skipped: u64,
-    /// Attempts that were refused because of their limit.
-    pub late_attempts: u64,
-    /// Writes of keys whose pins have overflowed.
-    pub pin_overflows: u64,
-}
+use state::{OperationState, Shared, Transition};
 
 #[derive(Debug)]
 pub struct Coordinator {

@@ -3,7 +3,7 @@
 
 use alloc::{format, string::String};
 
-use super::{context::OperationState, route::Route};
+use super::{route::Route, state::OperationState};
 use crate::{
     operation::{ErrorCode, Failure},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},

@@ -11,10 +11,10 @@
 use alloc::boxed::Box;
 
 use super::{
-    Effect, ForwardFailed, PeerCallResult,
     call::{Ask, CallId},
-    context::{OperationState, Shared, Transition},
+    effects::{Effect, ForwardFailed, PeerCallResult},
     failure::{self, FailureReason, QuorumFailure},
+    state::{OperationState, Shared, Transition},
     writes::witness::{self, WitnessRead},
 };
 use crate::{

@@ -10,33 +10,13 @@ use alloc::boxed::Box;
 use bytes::Bytes;
 
 use super::{
-    Effect, RequestId,
-    context::{OperationState, Shared},
+    effects::{Effect, LocalWrite, RegionWork},
+    state::{OperationState, Shared},
 };
 use crate::{
     bug::{self, Bug},
-    ident::StoreKey,
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
-    tick::Tick,
 };
-
-/// Work for the node's region replicator. The driver sends the replies that result.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RegionWork {
-    Stream { store_key: StoreKey, record: Bytes },
-    Replicate { request: RequestId, write: Box<LocalWrite>, deadline: Tick },
-    Forward { request: RequestId, operation: Box<Operation>, deadline: Tick },
-}
-
-/// A write that is durable in this region.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalWrite {
-    pub store_key: StoreKey,
-    pub record: Bytes,
-    pub reply: Reply,
-    /// Always set, except by failpoints.
-    pub is_each_quorum: bool,
-}
 
 impl Shared {
     /// Whether the primary region has to execute an operation.

@@ -2,13 +2,13 @@
 //! inputs that it is waiting for, and reports any other as unmatched.
 
 use super::{
-    ForwardFailed, PeerCallResult,
     call::CallId,
-    context::{OperationState, Shared, Transition},
+    effects::{ForwardFailed, PeerCallResult},
     failure,
     forward::ForwardStage,
     reads::{get::ReadStage, write_back::WriteBackStage},
     route::Route,
+    state::{OperationState, Shared, Transition},
     strong::{
         paxos_round::PaxosRound,
         registers::{Place, QueueEvent},

@@ -16,14 +16,14 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    RequestId,
     consistency::ResolvedConsistency,
-    context::{OperationState, Shared},
+    effects::RequestId,
     failure,
     forward::ForwardStage,
     reads::get::{Purpose, ReadStage},
     route::Route,
     stage::{PendingOperation, Stage},
+    state::{OperationState, Shared},
     strong::{
         paxos_round::PaxosRound,
         proposal::{Change, Expected, Mutation},

@@ -8,18 +8,15 @@ use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{
-    quorum_read::{Found, QuorumRead, found, must_repeat},
-    write_back::ReadResult,
-};
+use super::quorum_read::{Found, QuorumRead, found, must_repeat};
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        Effect, PeerCallResult,
         call::Ask,
-        context::{OperationState, Shared, Transition},
+        effects::{Effect, PeerCallResult},
         failure::{self, QuorumFailure},
         route::Route,
+        state::{OperationState, ReadResult, Shared, Transition},
     },
     crdt::{Kind, update::Update},
     hlc,

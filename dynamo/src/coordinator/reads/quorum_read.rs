@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::{
     coordinator::{
-        Effect, PeerCallResult,
         call::Ask,
-        context::{OperationState, Shared},
+        effects::{Effect, PeerCallResult},
         failure::{FailureReason, QuorumFailure, reason},
+        state::{OperationState, Shared},
     },
     operation::{Action, ErrorCode},
     quorum::{

@@ -1,67 +1,32 @@
 //! Routes reads around a *silent* peer: one whose response is overdue, but whose circuit breaker has not opened yet.
 //! Silence changes only which owners are asked, never which responses count, and it does not cause hints to be written.
 
-use alloc::vec::Vec;
-
 use crate::{
     coordinator::{
         Coordinator,
         call::{Ask, CallId},
-        context::{OperationState, Shared},
         find,
         route::Route,
         stage::{PendingOperation, Stage},
+        state::{OperationState, Shared},
     },
-    hedging::ResponseTimes,
     layout::NodeIndex,
     quorum::{ReplicaIndex, ReplicaSet},
-    tick::Tick,
 };
-
-/// A silent peer is tried again after this long, because by then its responses may match no operation.
-const AVOID_MS: u64 = 1_000;
-
-/// The response history of each peer, by node index. If a new node inherits an index, its responses soon correct the
-/// entry.
-#[derive(Debug, Default)]
-pub(in crate::coordinator) struct PeerResponsiveness {
-    peers: Vec<Peer>,
-    /// The latest `silent_until`.
-    until: Tick,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Peer {
-    times: ResponseTimes,
-    heard: Tick,
-    sampled: Tick,
-    silent_until: Tick,
-}
-
-impl PeerResponsiveness {
-    fn peer(&mut self, node: NodeIndex) -> &mut Peer {
-        let at = usize::from(node.0);
-        if at >= self.peers.len() {
-            self.peers.resize(at + 1, Peer::default());
-        }
-        &mut self.peers[at]
-    }
-}
 
 impl Shared {
     /// The replicas of a route that are silent.
     pub(in crate::coordinator) fn silent(&mut self, route: &Route) -> ReplicaSet {
         let mut silent = ReplicaSet::NONE;
-        if self.now < self.silences.until {
-            let is_silent = |at: &ReplicaIndex| self.now < self.silences.peer(route.node(*at)).silent_until;
+        if self.silences.is_any_silent(self.now) {
+            let is_silent = |at: &ReplicaIndex| self.silences.is_silent(route.node(*at), self.now);
             others(route.replicas(), route).filter(is_silent).for_each(|at| silent.insert(at));
         }
         silent
     }
 
     fn silence_ms(&mut self, node: NodeIndex, state: &OperationState) -> u64 {
-        self.silences.peer(node).times.silence_ms(state.deadline.since(state.begun))
-            + u64::from(self.distances.to(node))
+        self.silences.silence_ms(node, state.deadline.since(state.begun)) + u64::from(self.distances.to(node))
     }
 }
 
@@ -87,10 +52,8 @@ impl Coordinator {
             }
             let (PendingOperation { state, stage }, shared) = (&mut self.operations[calls.slot()], &mut self.shared);
             for node in others(stage.awaited_reads(), &state.route).map(|at| state.route.node(at)) {
-                if shared.now.since(shared.silences.peer(node).heard) >= shared.silence_ms(node, state) {
-                    shared.silences.until = shared.now.after(AVOID_MS);
-                    shared.silences.peer(node).silent_until = shared.silences.until;
-                }
+                let silence_ms = shared.silence_ms(node, state);
+                shared.silences.check(node, shared.now, silence_ms);
             }
             let mut has_budget = true;
             for spare in stage.spares(shared.silent(&state.route)).iter() {
@@ -111,13 +74,8 @@ impl Coordinator {
 impl PendingOperation {
     /// A peer has answered this call.
     pub(in crate::coordinator) fn note_response(&self, call: CallId, shared: &mut Shared) {
-        let (now, peer) = (shared.now, shared.silences.peer(self.state.route.node(call.replica())));
-        (peer.heard, peer.silent_until) = (now, Tick(0));
-        // A batch counts once.
-        if peer.sampled != now && self.stage.awaited_reads().contains(call.replica()) {
-            peer.sampled = now;
-            peer.times.observe(now, now.since(self.state.waiting_since));
-        }
+        let read_sent = self.stage.awaited_reads().contains(call.replica()).then_some(self.state.waiting_since);
+        shared.silences.note_response(self.state.route.node(call.replica()), shared.now, read_sent);
     }
 }
 

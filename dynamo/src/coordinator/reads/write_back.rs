@@ -9,26 +9,15 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        Effect, PeerCallResult,
         call::Ask,
-        context::{OperationState, Shared, Transition},
+        effects::{Effect, PeerCallResult},
         failure::{FailureReason, QuorumFailure, reason},
+        state::{OperationState, ReadResult, Shared, Transition},
     },
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
-
-/// The result of a read whose record is on too few owners so far.
-#[derive(Debug)]
-pub(in crate::coordinator) struct ReadResult {
-    pub(in crate::coordinator) outcome: Outcome,
-    pub(in crate::coordinator) receipt: Receipt,
-    /// The merge of the records that were read.
-    pub(in crate::coordinator) record: Bytes,
-    /// The owners that have exactly this record.
-    pub(in crate::coordinator) holders: ReplicaSet,
-}
 
 #[derive(Debug)]
 pub(in crate::coordinator) struct WriteBackStage {

@@ -25,11 +25,11 @@ use super::{
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        Effect, PeerCallResult,
         call::Ask,
-        context::{OperationState, Shared, Transition},
+        effects::{Effect, PeerCallResult},
         failure::{FailureReason, QuorumFailure, reason},
         reads::quorum_read::{is_omitted, must_repeat},
+        state::{OperationState, Shared, Transition},
     },
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},

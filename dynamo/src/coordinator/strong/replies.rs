@@ -8,8 +8,8 @@ use super::proposal::{Change, Decision, Expected, Mutation};
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        context::{OperationState, Shared},
         reads::get::show,
+        state::{OperationState, Shared},
     },
     hlc,
     layout::ConflictRule,

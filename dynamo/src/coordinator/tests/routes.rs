@@ -8,8 +8,8 @@ use proptest::{collection::vec, prelude::any, prop_assert, prop_assert_eq, propt
 use super::{
     super::{
         consistency::{RequiredReplies, ResolvedConsistency},
-        context::Shared,
         route::Route,
+        state::Shared,
     },
     *,
 };

@@ -5,62 +5,26 @@
 //! If this node is unaware that it missed a write, the owners' responses to the put reveal it, and the put's version is
 //! created again.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::mem;
 
 use crate::{
     bug::{self, Bug},
     coordinator::{
         Coordinator,
-        context::{OperationState, Shared},
+        effects::Heartbeat,
+        missed_writes::HEARTBEAT_MS,
+        state::{OperationState, Shared},
     },
     layout::{ConflictRule, NodeIndex},
-    operation::{Action, Address, Basis},
+    operation::{Action, Basis},
     quorum::ReplicaSet,
     tick::Tick,
 };
 
-/// The interval of [`Coordinator::heartbeat`].
-pub const HEARTBEAT_MS: u64 = 200;
-
-/// A longer time without any input is a stall. It is below the default timeout of a client's attempt.
-const STALL_MS: u64 = 450;
-
-/// For this long after a stall, a request may have been waiting in a socket since the stall began.
-const BACKLOG_MS: u64 = 250;
-
 /// How long puts keep reading first after a shorter stall. By then the writes that bypassed this node have arrived, or
 /// their coordinators have reported them.
 const SHORT_STALL_CATCH_UP_MS: u64 = 3 * HEARTBEAT_MS;
-
-/// The actions that the driver must take after a heartbeat.
-#[derive(Debug)]
-pub struct Heartbeat {
-    /// Peers that may have writes this node lacks, from before the given times. The driver passes them to
-    /// [`catch_up`](crate::maintenance::MaintenanceScheduler::catch_up), and the result to
-    /// [`Coordinator::note_synced`].
-    pub behind: Vec<(NodeIndex, Tick)>,
-    /// Peers that are reachable again and must be asked to call [`Coordinator::note_missed`].
-    pub bypassed: Vec<NodeIndex>,
-    /// A key that has exceeded its limit of pins (remembered retries), so that a warning can be logged.
-    pub overflowed: Option<Address>,
-}
-
-#[derive(Debug, Default)]
-pub(in crate::coordinator) struct MissedWrites {
-    /// The time of the last input; `None` before the first heartbeat.
-    awake: Option<Tick>,
-    /// The start and the end of the last stall.
-    stall: Option<(Tick, Tick)>,
-    /// The time until which writes that bypassed this node during a short stall may still be in flight.
-    avoided_until: Tick,
-    behind: BTreeMap<NodeIndex, Tick>,
-    /// First owners that have missed a write which this node coordinated.
-    bypassed: BTreeSet<NodeIndex>,
-}
 
 impl Coordinator {
     /// The driver must call this at startup, and then every [`HEARTBEAT_MS`].
@@ -111,18 +75,7 @@ impl Coordinator {
     /// Whether a stall may have delayed a request that was read `age_ms` ago, before or after it was read.
     pub fn has_delayed(&mut self, now: Tick, age_ms: u64) -> bool {
         self.shared.set_time(now);
-        self.shared.absences.stall.is_some_and(|(_, end)| now.since(end).saturating_sub(age_ms) < BACKLOG_MS)
-    }
-}
-
-impl MissedWrites {
-    pub(in crate::coordinator) fn fall_behind(&mut self, node: NodeIndex, now: Tick) {
-        self.behind.insert(node, now);
-    }
-
-    /// How long a request that is read now may have waited because this node was stalled.
-    pub(in crate::coordinator) fn backlog_ms(&self, now: Tick) -> u64 {
-        self.stall.filter(|(_, end)| now.since(*end) < BACKLOG_MS).map_or(0, |(start, _)| now.since(start))
+        self.shared.absences.has_delayed(now, age_ms)
     }
 }
 
@@ -141,9 +94,7 @@ impl OperationState {
 impl Shared {
     pub(in crate::coordinator) fn set_time(&mut self, now: Tick) {
         self.now = now;
-        let before = self.absences.awake.as_mut().map_or(now, |awake| mem::replace(awake, now));
-        if now.since(before) > STALL_MS {
-            self.absences.stall = Some((before, now));
+        if self.absences.wake(now) {
             self.fall_behind_all();
         }
     }

@@ -16,11 +16,11 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        Effect, PeerCallResult,
         call::Ask,
-        context::{OperationState, Shared, Transition},
+        effects::{Effect, PeerCallResult},
         failure::reason,
         reads::quorum_read::{Found, QuorumRead, found, must_repeat},
+        state::{OperationState, Shared, Transition},
     },
     operation::{ErrorCode, Failure, Outcome},
     quorum::{

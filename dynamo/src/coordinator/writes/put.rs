@@ -11,12 +11,12 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        Effect, PeerCallResult,
         call::{Ask, CallId},
-        context::{OperationState, Shared, Transition},
+        effects::{Effect, PeerCallResult},
         failure::{self, FailureReason, QuorumFailure, is_final, reason},
         reads::get::touch_reply,
         route::Route,
+        state::{OperationState, Shared, Transition},
     },
     crdt::retention::Checkpoint,
     hint::HintOperation,

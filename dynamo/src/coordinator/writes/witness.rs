@@ -14,9 +14,9 @@
 use crate::{
     bug::{self, Bug},
     coordinator::{
-        Effect, PeerCallResult,
         call::{Ask, CallId},
-        context::{OperationState, Shared, Transition},
+        effects::{Effect, PeerCallResult},
+        state::{OperationState, Shared, Transition},
     },
     ident::WriteId,
     layout::ConflictRule,

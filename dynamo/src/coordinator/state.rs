@@ -4,16 +4,23 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 
+use bytes::Bytes;
+
 use super::{
-    CoordinatorConfig, Counters, Effect, RequestId,
     call::{Ask, CallId, Calls, next_serial},
+    checkpoint_cache::Checkpoints,
+    config::CoordinatorConfig,
     consistency::ResolvedConsistency,
+    counters::Counters,
     distances::Distances,
-    reads::{digest_sample::RepairSamples, silence::PeerResponsiveness, write_back::ReadResult},
+    effects::{Effect, RequestId},
+    missed_writes::MissedWrites,
+    reads::digest_sample::RepairSamples,
+    responsiveness::PeerResponsiveness,
     route::Route,
     strong::registers::Registers,
     view_cache::ViewCache,
-    writes::{absences::MissedWrites, checkpoints::Checkpoints, slow_disks::Disks},
+    writes::slow_disks::Disks,
 };
 use crate::{
     bug::{self, Bug},
@@ -146,6 +153,17 @@ pub(super) enum Transition {
     Restart,
     /// The input did not match any call of the operation.
     Unmatched,
+}
+
+/// The result of a read whose record is on too few owners so far.
+#[derive(Debug)]
+pub(super) struct ReadResult {
+    pub(super) outcome: Outcome,
+    pub(super) receipt: Receipt,
+    /// The merge of the records that were read.
+    pub(super) record: Bytes,
+    /// The owners that have exactly this record.
+    pub(super) holders: ReplicaSet,
 }
 
 impl Shared {
