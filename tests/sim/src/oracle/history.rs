@@ -301,8 +301,7 @@ impl History {
         Exemption::FastClock.excuses(survivors.iter().any(|at| is_early(at) && !is_replaced(at)));
         let survivors: Vec<&Write> = survivors.iter().map(|at| &self.writes[*at]).collect();
         for write in missing.iter().map(|at| &self.writes[*at]).filter(|write| write.precedes(read)) {
-            // A delete with a context keeps a winner that it has not read. `check_shown` covers those that it has.
-            let spares_winner = has_winner && write.value.is_none() && matches!(write.replaces, Replaces::Observed(_));
+            let spares_winner = has_winner && survivors.iter().all(|winner| self.may_spare(write, winner));
             if spares_winner || survivors.iter().any(|survivor| self.may_replace(survivor, write)) {
                 continue;
             }
@@ -324,6 +323,12 @@ impl History {
             Replaces::Nothing => 0,
             Replaces::Observed(observation) => observation.call.ended_us.min(write.last_minted_us),
         }
+    }
+
+    /// A delete with a context keeps a winner that it has not read, unless that had lost to a value which it has.
+    fn may_spare(&self, delete: &Write, winner: &Write) -> bool {
+        let (None, Replaces::Observed(observation)) = (&delete.value, &delete.replaces) else { return false };
+        observation.shown.iter().all(|read| self.reach_us(winner) >= self.writes[*read].began_us)
     }
 
     fn may_replace(&self, by: &Write, write: &Write) -> bool {

@@ -90,11 +90,20 @@ impl Oracle {
         lives.iter().any(|(other, life)| life.high > now && self.may_override(key, (number, true), *other))
     }
 
-    /// Whether the key was deleted or had expired after this version's TTL was set, and before it was written.
+    /// Whether a version that may have seen this one's TTL was a delete or had expired before this one was written.
     pub(super) fn may_be_lifted(&self, key: KeyNumber, number: usize) -> bool {
-        let (minted, set) = (&self.keys[key].minted, self.ttl(key, number).set);
-        let clock = minted[number].clock;
-        minted.iter().any(|it| (set + 1..=clock).contains(&it.clock) && (EXPIRES_EMPTIED..=clock).contains(&it.expires))
+        let truth = &self.keys[key];
+        let Some(states) = &truth.states else { return false };
+        let set = self.ttl(key, number).set;
+        let version = &truth.minted[number];
+        // A touch changes an expiry without a version.
+        let has_its_ttl =
+            |seen: usize| truth.minted[seen].expires == version.expires || !truth.expiries.touches.is_empty();
+        truth.minted.iter().enumerate().any(|(ending, it)| {
+            (set + 1..=version.clock).contains(&it.clock)
+                && (EXPIRES_EMPTIED..=version.clock).contains(&it.expires)
+                && states.history(ending).possible.iter().any(has_its_ttl)
+        })
     }
 
     /// An addition must not expire if it stands beside an earlier delete that has seen every change of its TTL.
