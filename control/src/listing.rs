@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use dynamo::{
+    bug::{self, Bug},
     ident::{OpId, StoreKey, is_items_name, user_key},
     layout::{ConflictRule, Layout, Level, bucket_of},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, WriteQuorum},
@@ -166,6 +167,9 @@ impl Deletion {
 
     /// The delete that a stored record needs, if any.
     pub fn select(self, bucket: &str, record: &Record, now: u64) -> Option<Operation> {
+        if bug::is_on(Bug::EmptyingSkipsSiblings) && record.object.versions.len() > 1 {
+            return None;
+        }
         let has_value = record.object.live().any(|version| !version.is_expired(now));
         (bucket_of(&record.bucket) == bucket.as_bytes() && (has_value || self.selects_dead)).then(|| {
             // Copies, so that the value is not kept in memory.

@@ -16,7 +16,6 @@ use std::{
 };
 
 use dynamo::{
-    bug::{self, Bug},
     custody::{Custody, FALLBACKS_DEFAULT},
     departures::{Departure, Departures},
     ident::{NodeId, StoreKey},
@@ -197,7 +196,7 @@ pub fn admits(
         let known = index.and_then(|index| layout.member(index)).filter(|member| member.id == id);
         known.or_else(|| layout.member(layout.index_of(id)?)).is_some_and(|it| it.state == MemberState::Leaving)
     };
-    if !is_leaving(layout) || bug::is_on(Bug::RemovedNodeHeard) {
+    if !is_leaving(layout) {
         return true;
     }
     let state = node.state();
@@ -237,9 +236,7 @@ pub fn skip_handoff(node: &impl ClusterState, request: &ReplicaRequest) -> Optio
         }
         // A peer with an older layout that does not list this node would take it for a new one, and store its old
         // records.
-        Some(MemberState::Lost | MemberState::Gone) | None => {
-            (!bug::is_on(Bug::RemovedNodeHeard)).then(|| RoundAnswer::Peer(ReplicaReply::Failed(refusal())))
-        }
+        Some(MemberState::Lost | MemberState::Gone) | None => Some(RoundAnswer::Peer(ReplicaReply::Failed(refusal()))),
     }
 }
 

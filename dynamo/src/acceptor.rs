@@ -120,7 +120,7 @@ impl Acceptor {
         if let Some(answer) = self.unfit(me, newest, epoch) {
             return answer;
         }
-        if ballot < self.promised && !is_on(Bug::AcceptBelowPromise) {
+        if ballot < self.promised {
             return AcceptorReply::Refused(self.promised);
         }
         let is_known = self.accepted.as_ref().is_some_and(|accepted| accepted.layout == *bytes);

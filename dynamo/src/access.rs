@@ -26,7 +26,6 @@ use self::{
     storage::Options,
 };
 use crate::{
-    bug::{self, Bug},
     hlc,
     ident::NodeId,
     layout::codec::Writer,
@@ -343,7 +342,7 @@ impl AccessTable {
     /// Whether everybody may do everything.
     pub fn is_open(&self) -> bool {
         let is_deliberate = || self.opening.is_some_and(|(_, fingerprint)| fingerprint == self.fingerprint());
-        self.users.is_empty() && (!self.is_causal || is_deliberate() || bug::is_on(Bug::MergedRemovalsOpen))
+        self.users.is_empty() && (!self.is_causal || is_deliberate())
     }
 
     /// Whether concurrent changes have left nobody who can manage the cluster.
@@ -613,7 +612,7 @@ impl AccessTable {
         self.users = users.collect();
         // As in releases before the causal format, the last operator keeps the role. It may be the only one who can
         // finalize the upgrade.
-        if (!self.is_causal || bug::is_on(Bug::MergeRevivesOperator)) && self.lacks_operator() {
+        if !self.is_causal && self.lacks_operator() {
             let former = self.accounts.iter().filter_map(|(name, account)| Some((name, account.former_operator()?)));
             self.users.extend(former.max_by_key(|(_, (lost, _))| *lost).map(|(name, (_, user))| (name.clone(), user)));
         }

@@ -167,9 +167,7 @@ impl Autopilot {
     /// Restarts the timers. A driver calls this when it skips a round because the autopilot is off, paused or led
     /// elsewhere.
     pub fn stand_by(&mut self) {
-        if !bug::is_on(Bug::TimerSurvivesPause) {
-            *self = Self::new(self.options);
-        }
+        *self = Self::new(self.options);
     }
 
     /// Decides one round. This runs the planner, which can take a second in a very large ring.
@@ -243,8 +241,7 @@ impl Autopilot {
         let (mut changes, mut replaced, mut wait) = (Vec::new(), Vec::new(), None);
         for (old, new) in &requests.replacements {
             let remaining = |timers: &Timers, id| timers.remaining_ms(id, seen.now, policy.join_delay_ms);
-            let absence_ms = if bug::is_on(Bug::ReplacesLiveNode) { 0 } else { remaining(&self.absent, old.id) };
-            match absence_ms.max(remaining(&self.answering, new.id)) {
+            match remaining(&self.absent, old.id).max(remaining(&self.answering, new.id)) {
                 // It may only have booted without its volume.
                 _ if old.addresses == new.addresses && seen.has(Mark::Maintenance, old) => {
                     wait = Some(Wait::Maintenance(old.name.clone()));
@@ -269,7 +266,7 @@ impl Autopilot {
         let remaining = |new: &Member| self.answering.remaining_ms(new.id, seen.now, policy.join_delay_ms);
         match requests.joins.iter().map(remaining).max() {
             None => return Ok(None),
-            Some(0) => guards::check_stable(seen, &[])?,
+            Some(0) if !bug::is_on(Bug::JoinDelayNeverEnds) => guards::check_stable(seen, &[])?,
             Some(remaining_ms) => return Err(Wait::JoinDelay { nodes: names(&requests.joins), remaining_ms }),
         }
         self.propose(seen, policy, Action::Join, requests.joins.iter().cloned().map(Change::Join).collect())
@@ -345,10 +342,7 @@ impl Autopilot {
 
     /// Plans these changes alone, whatever else is staged.
     fn plan(&self, seen: &Observation<'_>, changes: &[Change]) -> Result<Plan, PlanError> {
-        let mut staged = match bug::is_on(Bug::AutopilotCommitsOperatorsChange) {
-            true => seen.staged.clone(),
-            false => StagedChanges::default(),
-        };
+        let mut staged = StagedChanges::default();
         for change in changes {
             staged.stage(change.clone(), staged.next_timestamp(seen.wall_ms, seen.me)).map_err(PlanError::Staging)?;
         }
@@ -418,7 +412,7 @@ impl<'a> Observation<'a> {
     }
 
     fn is_outage(&self) -> bool {
-        self.silent(MemberState::Active).count() > dead_max(self.layout()) && !bug::is_on(Bug::RemovesWholeZone)
+        self.silent(MemberState::Active).count() > dead_max(self.layout())
     }
 }
 

@@ -176,7 +176,7 @@ impl ClusterTime {
     pub fn waits_until(&self, now: Tick) -> Option<Tick> {
         let is_isolated = self.unreachable.len() == self.peers.len();
         let waits = !self.is_confirmed() && now < self.waits_until && !is_isolated;
-        (waits && !bug::is_on(Bug::ServesBeforeClockSamples)).then_some(self.waits_until)
+        waits.then_some(self.waits_until)
     }
 
     /// How many peers the driver should ping now. It asks after each input, and at [`Self::next_sample`].

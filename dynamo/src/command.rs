@@ -11,7 +11,6 @@ use core::{
 };
 
 use crate::{
-    bug::{self, Bug},
     hlc,
     layout::{ConflictRule, Layout, NodeIndex},
     operation::{Action, Address, Failure, Operation, Outcome, StaleStamp},
@@ -133,9 +132,7 @@ impl Attempts {
         if self.last.since == 0 {
             self.last.since = hlc::clock_of(self.last_sent_ms);
         }
-        if !bug::is_on(Bug::RetrySetsNoFence) {
-            self.last.after = self.last.after.max(self.last.limit);
-        }
+        self.last.after = self.last.after.max(self.last.limit);
     }
 
     /// Returns whether the last attempt failed only because of its limit. The write is then sent again at once.

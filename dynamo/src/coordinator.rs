@@ -24,7 +24,6 @@ use core::mem;
 use slab::Slab;
 
 use crate::{
-    bug::{self, Bug},
     custody::Custody,
     ident::StoreKey,
     layout::NodeIndex,
@@ -290,7 +289,7 @@ impl Coordinator {
     /// Passes an input to the operation that these calls belong to, if it still exists.
     fn resume(&mut self, calls: Calls, process: impl FnOnce(&mut PendingOperation, &mut Shared) -> Transition) {
         let slot = calls.slot();
-        let is_it = |pending: &&mut PendingOperation| pending.state.calls == calls || bug::is_on(Bug::TakeOthersAnswer);
+        let is_it = |pending: &&mut PendingOperation| pending.state.calls == calls;
         let Some(pending) = self.operations.get_mut(slot).filter(is_it) else {
             self.shared.counters.unclaimed += 1;
             return;

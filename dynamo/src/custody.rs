@@ -14,7 +14,6 @@
 use alloc::{string::ToString, vec::Vec};
 
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     layout::{Layout, MemberState, NodeIndex, fallbacks::FALLBACKS_MAX},
     operation::{ErrorCode, Failure},
@@ -116,7 +115,7 @@ impl Custody {
         partition: u32,
         alive: impl Fn(NodeIndex) -> bool,
     ) -> impl Iterator<Item = NodeIndex> {
-        let custodians = self.custodians(layout, partition).filter(|_| !bug::is_on(Bug::OutsiderKeepsHint));
+        let custodians = self.custodians(layout, partition);
         // A search for one more would walk the whole layout.
         let count = custodians.as_ref().map_or(FALLBACKS_MAX, |all| {
             all.iter().skip(layout.owners(partition).count()).filter(|node| alive(**node)).count()
@@ -138,7 +137,7 @@ impl Custody {
             ring.layout(epoch).is_some_and(|layout| self.includes(layout, layout.partition(&store_key.id()), me))
         };
         let mut epochs = caller_epoch.min(ring.epoch())..=ring.epoch();
-        if self == Self::OFF || epochs.all(is_custodian) || bug::is_on(Bug::OutsiderKeepsHint) {
+        if self == Self::OFF || epochs.all(is_custodian) {
             return Ok(());
         }
         Err(Failure::new(
@@ -158,7 +157,7 @@ impl Custody {
         caller_epoch: u64,
         store_key: &StoreKey,
     ) -> bool {
-        if caller_epoch <= layout.epoch || !self.limits(layout) || bug::is_on(Bug::ServesNewerEpoch) {
+        if caller_epoch <= layout.epoch || !self.limits(layout) {
             return false;
         }
         let is_owner = layout.owners(layout.partition(&store_key.id())).any(|owner| Some(owner) == caller);
@@ -177,7 +176,6 @@ mod tests {
 
     use super::{Custody, SETTING_FALLBACKS};
     use crate::{
-        bug::{Bug, assert_noticed},
         ident::{NodeId, StoreKey},
         layout::{Layout, NodeIndex},
         ring::Ring,
@@ -190,15 +188,12 @@ mod tests {
 
     #[test]
     fn only_custodians_keep_hints() {
-        assert_noticed(Bug::OutsiderKeepsHint, || {
-            for (custody, nodes, expected) in
-                [(Custody::DEFAULT, 40, 17), (Custody::DEFAULT, 9, 9), (Custody::OFF, 40, 40)]
-            {
-                let ring = Ring::new(Arc::new(Layout::round_robin(nodes, 8, 3)));
-                let keeps = |node: &u16| custody.check_hint(&ring, NodeIndex(*node), &KEY, 1).is_ok();
-                assert_eq!((0..nodes).filter(keeps).count(), expected);
-            }
-        });
+        for (custody, nodes, expected) in [(Custody::DEFAULT, 40, 17), (Custody::DEFAULT, 9, 9), (Custody::OFF, 40, 40)]
+        {
+            let ring = Ring::new(Arc::new(Layout::round_robin(nodes, 8, 3)));
+            let keeps = |node: &u16| custody.check_hint(&ring, NodeIndex(*node), &KEY, 1).is_ok();
+            assert_eq!((0..nodes).filter(keeps).count(), expected);
+        }
     }
 
     #[test]
@@ -215,14 +210,11 @@ mod tests {
 
     #[test]
     fn a_caller_that_may_be_a_new_custodian_waits_until_its_layout_is_here() {
-        assert_noticed(Bug::ServesNewerEpoch, || {
-            let layout = Layout::round_robin(40, 8, 3);
-            let waits = |caller| {
-                [0, 1, 2].map(|ahead| Custody::DEFAULT.needs_layout(&layout, caller, layout.epoch + ahead, &KEY))
-            };
-            assert_eq!(waits(Some(NodeIndex(1))), [false, false, true]);
-            assert_eq!([waits(Some(NodeIndex(9))), waits(None)], [[false, true, true]; 2]);
-        });
+        let layout = Layout::round_robin(40, 8, 3);
+        let waits =
+            |caller| [0, 1, 2].map(|ahead| Custody::DEFAULT.needs_layout(&layout, caller, layout.epoch + ahead, &KEY));
+        assert_eq!(waits(Some(NodeIndex(1))), [false, false, true]);
+        assert_eq!([waits(Some(NodeIndex(9))), waits(None)], [[false, true, true]; 2]);
     }
 
     #[test]

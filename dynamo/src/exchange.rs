@@ -18,7 +18,6 @@ use alloc::{boxed::Box, vec::Vec};
 use core::mem;
 
 use crate::{
-    bug::{Bug, is_on},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::ErrorCode,
@@ -163,7 +162,7 @@ impl Exchange {
     /// become complete gets the floor in this way, like the records.
     #[must_use]
     pub fn with_floor(self, clock: u64) -> Self {
-        Self { floor_clock: (!is_on(Bug::FloorNotHandedOver)).then_some(clock), ..self }
+        Self { floor_clock: Some(clock), ..self }
     }
 
     /// Has both sides list their keys even where the sums are equal. A sum describes the records as they were written,
@@ -248,7 +247,7 @@ impl Exchange {
                 streams: &mut self.streams,
                 stream_threshold: self.stream_threshold,
             };
-            if comparison.compare(&self.view, range, here, there).is_err() {
+            if comparison.compare(range, here, there).is_err() {
                 return TaskStep::End(TaskResult::Failed);
             }
         }

@@ -228,7 +228,7 @@ impl Selection {
         let is_of_group = summary.bucket == self.stored_name
             && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
         let is_wanted = self.query.with_dead || summary.live_at(self.now) > 0;
-        if is_wanted && (is_of_group || bug::is_on(Bug::ListIgnoresNames)) {
+        if is_wanted && is_of_group {
             self.offer_key(user_key(summary.bucket, summary.key));
         }
     }
@@ -261,7 +261,7 @@ impl Merge {
     pub fn new(query: &Query) -> Self {
         let mut best = FirstItems::new(query);
         // A member's score can change before the next round, which would then miss it. So every listed member is read.
-        let members = (query.by_score && !bug::is_on(Bug::MemberTakesTwoPlaces)).then(BTreeMap::new);
+        let members = query.by_score.then(BTreeMap::new);
         if members.is_some() || bug::is_on(Bug::ListPassesCut) {
             best.limit = usize::MAX;
         }
@@ -270,7 +270,7 @@ impl Merge {
 
     /// Adds an owner's list. Returns whether it counts: one with unreadable records may lack any item.
     pub fn add(&mut self, list: OwnerList) -> bool {
-        if list.unreadable > 0 && !bug::is_on(Bug::ListCountsUnreadable) {
+        if list.unreadable > 0 {
             return false;
         }
         if let Some(last) = list.items.last().filter(|_| list.is_cut)
@@ -306,7 +306,7 @@ impl Merge {
             None => self.best.last().filter(|_| is_cut).cloned(),
         };
         self.best.items.retain(|_, (item, copies)| {
-            let is_agreed = item.digest != 0 && (*copies >= self.lists || bug::is_on(Bug::ListTrustsOneOwner));
+            let is_agreed = item.digest != 0 && *copies >= self.lists;
             item.result.take_if(|_| !is_agreed);
             !(self.with_dead && is_agreed && item.siblings == 0)
         });
@@ -317,10 +317,10 @@ impl Merge {
 }
 
 impl Merged {
-    /// The sort key for [`Query::resume_after`], once the read has found `found` of the items; `None` at the end of the
-    /// range. It does not depend on which were found: a page of deleted items is empty, but not the last.
-    pub fn next(&self, found: usize) -> Option<Bytes> {
-        self.last.clone().filter(|_| found > 0 || !bug::is_on(Bug::EmptyPageEndsList))
+    /// The sort key for [`Query::resume_after`]; `None` at the end of the range. It does not depend on which items
+    /// a read then finds: a page of deleted items is empty, but not the last.
+    pub fn next(&self) -> Option<Bytes> {
+        self.last.clone()
     }
 }
 

@@ -161,13 +161,13 @@ impl Handoff {
             let (mine, others) = rest.split_at(requests.min(rest.len()));
             rest = others;
             // A node that was force-removed in the meantime takes its copy with it.
-            let is_void = recipients.iter().any(|to| holdings.is_removed(*to)) && !is_on(Bug::HintLeftToRemovedNode);
+            let is_void = recipients.iter().any(|to| holdings.is_removed(*to));
             // Without a recipient the hint is not delivered: it may be the only copy.
             let is_delivered = requests > 0
                 && !is_void
                 && mine.len() == requests
                 && mine.iter().all(|answer| merge_result(answer) == MergeResult::Stored);
-            if is_delivered || is_on(Bug::DropHintOnAnyAnswer) {
+            if is_delivered {
                 asks.push(drop_hint(key, digest));
                 continue;
             }
@@ -235,7 +235,6 @@ mod tests {
 
     use super::{Handoff, PAGES_MAX, RoundSize};
     use crate::{
-        bug::{Bug, assert_noticed},
         hint::{HintKey, HintOperation},
         ident::{NodeId, StoreKey},
         layout::{MemberState, NodeIndex, round_robin::one_partition, spans::Span},
@@ -293,10 +292,8 @@ mod tests {
 
     #[test]
     fn a_hint_is_kept_if_its_target_is_force_removed_before_it_answers() {
-        assert_noticed(Bug::HintLeftToRemovedNode, || {
-            let (_, next) = deliver_with(NodeId(2), &[RoundAnswer::Peer(ReplicaReply::Stored)], MemberState::Lost);
-            assert_eq!(next, TaskStep::End(TaskResult::Failed));
-        });
+        let (_, next) = deliver_with(NodeId(2), &[RoundAnswer::Peer(ReplicaReply::Stored)], MemberState::Lost);
+        assert_eq!(next, TaskStep::End(TaskResult::Failed));
     }
 
     /// It may be the only copy of a write.

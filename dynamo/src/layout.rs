@@ -18,10 +18,7 @@ pub(crate) mod zones;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::{
-    bug::{self, Bug},
-    ident::{Id, NodeId, StoreKey, without_mark},
-};
+use crate::ident::{Id, NodeId, StoreKey, without_mark};
 use spans::Spans;
 
 /// The maximum number of nodes in a layout. A slot is a `u16`, and the last value marks an empty slot.
@@ -267,7 +264,7 @@ impl Layout {
 
 /// The bucket whose properties, rights and limits apply to a stored name.
 pub fn bucket_of(name: &[u8]) -> &[u8] {
-    if bug::is_on(Bug::ItemsHaveOwnProperties) { name } else { without_mark(name) }
+    without_mark(name)
 }
 
 /// The same for a name that is text.

@@ -8,7 +8,6 @@
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use crate::{
-    bug::{Bug, is_on},
     layout::{Layout, MemberState, NodeIndex, View},
     peer::PartitionStatus,
     ring::{OwnerSet, Ring},
@@ -140,7 +139,7 @@ impl LocalPartitions {
     /// Whether this node may have been force-removed: a layout that calls it gone, or does not list it, does not say
     /// how it went. Audits do not wait for it, so it hands nothing over, or deleted data would return.
     pub fn is_force_removed(&self) -> bool {
-        self.me.is_none_or(|me| self.is_removed(me)) && !is_on(Bug::ForceRemovedHandsOver)
+        self.me.is_none_or(|me| self.is_removed(me))
     }
 
     /// The layout that is missing to understand a view.

@@ -231,7 +231,6 @@ impl MerkleTree {
         let parent = TreePath::around(&range.first_key(), self.path.bits + depth / 8 * 8);
         let node = self.node(&parent).filter(|_| parent.child(0).is_some())?;
         let (first, last) = (parent.part_of(range.prefix), parent.part_of(range.last_key().first_bits()));
-        let last = if bug::is_on(Bug::UnalignedSumOmitsRange) { first + (last - first) / 2 } else { last };
         let add = |one: TreeSum, other: TreeSum| TreeSum {
             count: one.count + other.count,
             sum: one.sum.wrapping_add(other.sum),

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::Failure,
@@ -95,10 +94,7 @@ impl PartitionStatus {
     pub fn is_complete(&self, me: NodeIndex, ring: &Ring) -> bool {
         let is_kept = |sets: Vec<OwnerSet>| {
             let newest = sets.last().map_or(0, |set| set.owners.len());
-            match sets.first().filter(|_| bug::is_on(Bug::ListTrustsFormerMinority)) {
-                Some(oldest) => oldest.owners.contains(&me),
-                None => sets.iter().all(|set| set.owners.contains(&me) && set.owners.len() <= newest),
-            }
+            sets.iter().all(|set| set.owners.contains(&me) && set.owners.len() <= newest)
         };
         let (id, layout) = (self.view.first_key().id(), ring.newest());
         // Clients count the newest owners, even before a view fence has added them to this view.

@@ -13,7 +13,6 @@ use bytes::Bytes;
 
 use crate::{
     acceptor::{AcceptedLayout, AcceptorError, AcceptorReply, Ballot},
-    bug::{Bug, is_on},
     ident::NodeId,
     layout::{Layout, NodeIndex, check::ACCEPTORS_MAX, succession::SuccessionError},
     tick::Tick,
@@ -249,8 +248,7 @@ impl Proposer {
             return;
         }
         // What any acceptor of the majority has accepted may be decided already, so it must be proposed again.
-        let foreign = latest.take().filter(|_| !is_on(Bug::TwoLayoutsForOneEpoch));
-        let layout = foreign.map_or_else(|| self.wanted.clone(), |accepted| accepted.layout);
+        let layout = latest.take().map_or_else(|| self.wanted.clone(), |accepted| accepted.layout);
         self.has_offered |= layout == self.wanted;
         self.phase = Phase::Accepting(Attempt::new(ballot, now), layout);
         self.ask(effects);

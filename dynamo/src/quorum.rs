@@ -13,11 +13,8 @@
 pub mod get;
 pub mod put;
 
+use crate::layout::View;
 pub use crate::layout::spans::CONFIGURATIONS_MAX;
-use crate::{
-    bug::{self, Bug},
-    layout::View,
-};
 
 /// The maximum number of replicas of one operation: four configurations of seven owners each and a few fallbacks. A set
 /// of them fits into a `u32`.
@@ -32,9 +29,6 @@ pub const ACK_LEASE_MS: u64 = 2_000;
 /// the remaining owners, and enough to overlap every majority of all owners that included a remaining one. Data held
 /// only by force-removed owners is lost, but such a majority must find any data that a remaining owner also held.
 pub fn majority(present: usize, lost: usize) -> usize {
-    if bug::is_on(Bug::MajorityOfTheRest) {
-        return (present / 2 + 1).min(present);
-    }
     let all = present + lost;
     (present / 2 + 1).max(all - all / 2).min(present)
 }

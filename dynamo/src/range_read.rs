@@ -6,8 +6,6 @@
 
 use alloc::vec::Vec;
 
-use crate::bug::{self, Bug};
-
 /// How many owners must answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Required {
@@ -61,7 +59,7 @@ impl<O: Copy + PartialEq> RangeRead<O> {
     /// writes. If it has no others, they stay, so that their errors explain the failure.
     #[must_use]
     pub fn without(mut self, is_force_removed: impl Fn(&O) -> bool) -> Self {
-        if !self.spares().all(|owner| is_force_removed(&owner)) && !bug::is_on(Bug::RangeReadCountsForceRemoved) {
+        if !self.spares().all(|owner| is_force_removed(&owner)) {
             self.owners.retain(|(owner, _)| !is_force_removed(owner));
         }
         self

@@ -19,7 +19,6 @@ use alloc::{
 };
 
 use crate::{
-    bug::{self, Bug},
     departures::{Departure, Departures},
     ident::{NodeId, StoreKey},
     layout::{Layout, MemberState, NodeIndex, View},
@@ -259,7 +258,7 @@ pub fn admits_sender(
     departure: impl FnOnce() -> Option<Departure>,
     (sender_epoch, own_epoch): (u64, u64),
 ) -> bool {
-    state.map_or(sender_epoch > own_epoch, |state| is_trusted(state, departure)) || bug::is_on(Bug::RemovedNodeHeard)
+    state.map_or(sender_epoch > own_epoch, |state| is_trusted(state, departure))
 }
 
 /// The error for a write that [`admits_sender`] or [`Participant::admits`] has refused.

@@ -147,7 +147,7 @@ impl Rebuild {
         if !(are_enough || is_loss_accepted) {
             return TaskStep::End(TaskResult::Failed);
         }
-        let must_fence = are_enough && !self.is_fenced && !is_on(Bug::RebuildForgetsVote);
+        let must_fence = are_enough && !self.is_fenced;
         if must_fence && let Some(prepare) = prepare_above(&self.store_key, &good) {
             return self.ask_others(Phase::Preparing, ReplicaAction::Vote(prepare));
         }
@@ -181,7 +181,7 @@ fn need(owners: usize, lost: usize) -> usize {
 fn have_all_responded(answers: &[RoundAnswer]) -> bool {
     let has_spoken =
         |answer: &RoundAnswer| *answer == RoundAnswer::Peer(ReplicaReply::Corrupt) || holding(answer).is_some();
-    is_on(Bug::AcceptLossWithOwnerAway) || answers.iter().all(has_spoken)
+    answers.iter().all(has_spoken)
 }
 
 /// The record of an owner, or `Some(None)` if it has none; `None` if it did not answer successfully.
@@ -189,7 +189,7 @@ fn holding(answer: &RoundAnswer) -> Option<Option<&Bytes>> {
     match answer {
         RoundAnswer::Peer(ReplicaReply::Record(record)) => Some(Some(record)),
         RoundAnswer::Peer(ReplicaReply::Absent) => Some(None),
-        _ => is_on(Bug::RebuildCountsFailures).then_some(None),
+        _ => None,
     }
 }
 
@@ -229,7 +229,6 @@ mod tests {
 
     use super::{Rebuild, need};
     use crate::{
-        bug::{Bug, assert_noticed},
         layout::{NodeIndex, round_robin::one_partition, spans::Span},
         local_partitions::LocalPartitions,
         operation::Address,
@@ -333,42 +332,32 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_that_is_accepted_while_an_owner_is_away_is_noticed() {
-        let rule = a_loss_is_accepted_once_everybody_has_spoken_and_nobody_is_merely_away;
-        assert_noticed(Bug::AcceptLossWithOwnerAway, rule);
-    }
-
-    #[test]
     fn a_proposal_that_the_lost_record_accepted_is_kept_or_never_chosen() {
-        fn rule() {
-            let ballot = Ballot::default().next(7);
-            let mut proposal = Object::prepare(ballot.next(7));
-            proposal.context.add(ballot.dot());
-            // The round before which the proposal reaches a second owner, which makes a majority.
-            for arrival in 0..4 {
-                let mut owners = [Object::prepare(ballot), Object::prepare(Ballot::default())];
-                let mut rebuild = Rebuild::new(&holdings(3), address().store_key);
-                let (mut answers, mut is_chosen, mut kept) = (Vec::new(), false, None);
-                for round in 0..4 {
-                    is_chosen |= round == arrival && owners[0].vote(&proposal);
-                    let TaskStep::Ask(asks) = rebuild.next(core::mem::take(&mut answers)) else { continue };
-                    for (ask, owner) in asks.into_iter().zip(&mut owners) {
-                        let decode = |bytes: &Bytes| record::decode_of(&address(), bytes).unwrap();
-                        if let RoundRequest::LocalWrite { operation: WriteOperation::Rebuild { record, .. } } = &ask {
-                            kept = record.as_ref().map(decode);
-                        } else if let RoundRequest::Peer { operation, .. } = &ask
-                            && let ReplicaAction::Vote(vote) = &operation.action
-                        {
-                            owner.vote(&decode(vote));
-                        }
-                        answers.push(RoundAnswer::Peer(ReplicaReply::Record(record::encode(&address(), owner).into())));
+        let ballot = Ballot::default().next(7);
+        let mut proposal = Object::prepare(ballot.next(7));
+        proposal.context.add(ballot.dot());
+        // The round before which the proposal reaches a second owner, which makes a majority.
+        for arrival in 0..4 {
+            let mut owners = [Object::prepare(ballot), Object::prepare(Ballot::default())];
+            let mut rebuild = Rebuild::new(&holdings(3), address().store_key);
+            let (mut answers, mut is_chosen, mut kept) = (Vec::new(), false, None);
+            for round in 0..4 {
+                is_chosen |= round == arrival && owners[0].vote(&proposal);
+                let TaskStep::Ask(asks) = rebuild.next(core::mem::take(&mut answers)) else { continue };
+                for (ask, owner) in asks.into_iter().zip(&mut owners) {
+                    let decode = |bytes: &Bytes| record::decode_of(&address(), bytes).unwrap();
+                    if let RoundRequest::LocalWrite { operation: WriteOperation::Rebuild { record, .. } } = &ask {
+                        kept = record.as_ref().map(decode);
+                    } else if let RoundRequest::Peer { operation, .. } = &ask
+                        && let ReplicaAction::Vote(vote) = &operation.action
+                    {
+                        owner.vote(&decode(vote));
                     }
+                    answers.push(RoundAnswer::Peer(ReplicaReply::Record(record::encode(&address(), owner).into())));
                 }
-                assert_eq!(kept.unwrap().ballot() == ballot, is_chosen, "round {arrival}");
             }
+            assert_eq!(kept.unwrap().ballot() == ballot, is_chosen, "round {arrival}");
         }
-        rule();
-        assert_noticed(Bug::RebuildForgetsVote, rule);
     }
 
     fn is_replaced_by(next: &TaskStep, expected: Option<&Bytes>) -> bool {

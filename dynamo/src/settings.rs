@@ -13,7 +13,6 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 
 use crate::{
-    bug::{self, Bug},
     hlc,
     ident::NodeId,
     layout::codec::{DecodeError, Reader, Writer},
@@ -102,21 +101,13 @@ impl Settings {
 
     /// Merges the table of another node.
     pub fn join(&mut self, other: &Self) {
-        match bug::is_on(Bug::VersionMergesByClock) {
-            true if other.latest() > self.latest() => self.version = other.version,
-            true | false => self.raise(other.version),
-        }
+        self.raise(other.version);
         for (name, theirs) in &other.entries {
             match self.entries.get(name) {
                 Some(ours) if ours >= theirs => {}
-                None if bug::is_on(Bug::UnknownSettingDropped) => {}
                 Some(_) | None => drop(self.entries.insert(name.clone(), theirs.clone())),
             }
         }
-    }
-
-    fn latest(&self) -> Option<Timestamp> {
-        self.entries.values().map(|entry| entry.timestamp).max()
     }
 
     pub fn encode(&self) -> Vec<u8> {

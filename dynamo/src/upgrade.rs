@@ -110,7 +110,7 @@ impl ClusterVersion {
 
     /// Whether a node of a cluster with this version talks to a program that supports versions up to `supported`.
     pub fn admits(self, supported: Self) -> bool {
-        supported >= self || bug::is_on(Bug::OldNodeAdmitted)
+        supported >= self
     }
 }
 
@@ -143,7 +143,7 @@ impl NodeVersions {
     /// before the cluster version rises. Other nodes are not asked, and this node may receive data of a version before
     /// it learns of the version.
     pub fn required_of(self, is_member: bool) -> ClusterVersion {
-        if is_member || bug::is_on(Bug::NewcomerNotPrepared) { self.cluster } else { self.prepared }
+        if is_member { self.cluster } else { self.prepared }
     }
 
     /// Whether this node may exchange records with a node of another ring. Linked rings differ only during a

@@ -281,7 +281,7 @@ impl Object {
     /// any has changed. No version is minted, so whatever covers a value still removes it, and a merge keeps the later
     /// expiry. Updates of a counter, set or map are left alone: a concurrent one may have overridden their expiry.
     pub(crate) fn touch(&mut self, now: u64, expires: u64) -> bool {
-        let extends_updates = self.register.is_some() || bug::is_on(Bug::TouchKeepsStateDot);
+        let extends_updates = self.register.is_some();
         let is_due = |version: &&mut Version| {
             let is_live = !version.is_expired(now) || bug::is_on(Bug::TouchRevivesExpired);
             let is_plain = version.content.bytes().is_some() && (version.competes() || extends_updates);

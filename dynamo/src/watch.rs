@@ -18,7 +18,6 @@ pub use merger::{Merger, Probe, ProbeResult, Request};
 pub use token::Token;
 
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     layout::{Layout, MemberState, NodeIndex, View},
     ring::Ring,
@@ -135,7 +134,7 @@ pub fn has_view_fence(layout: &Layout, node: NodeIndex, fence: impl Fn(&View) ->
 pub fn served_log(log: u64, layout: &Layout, bucket: Option<&str>, ballot_base: u64) -> u64 {
     let is_strong = |name: &str| layout.is_strong(name);
     let has_strong_keys = bucket.map_or_else(|| layout.buckets.keys().any(|name| is_strong(name)), is_strong);
-    if has_strong_keys && !bug::is_on(Bug::WatchIgnoresPromotion) { log ^ (ballot_base << 32) } else { log }
+    if has_strong_keys { log ^ (ballot_base << 32) } else { log }
 }
 
 /// Whether a node serves a change. A vote that reaches a former primary region late would remain its key's last event.

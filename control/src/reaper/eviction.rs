@@ -7,7 +7,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use dynamo::{
-    bug::{self, Bug},
     hlc,
     ident::{OpId, StoreKey},
     layout::{ConflictRule, Level, View, bucket_of},
@@ -174,7 +173,7 @@ impl Evictor {
             loop {
                 after = host.scan_cache(name, view, after, |store_key, stored| {
                     let is_own = record::bucket(stored).map(bucket_of) == Some(name.as_bytes());
-                    if is_own || bug::is_on(Bug::EvictOtherBuckets) {
+                    if is_own {
                         sample.add(store_key, stored, || host.recent_reads(store_key, stored));
                     }
                 });

@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 use dynamo::{
-    bug::{self, Bug},
     hint::{HintKey, HintOperation},
     layout::View,
     operation::{Address, Failure},
@@ -14,11 +13,9 @@ use dynamo::{
     record::{self, Record},
 };
 
-use crate::{ClusterState, Host};
+use crate::Host;
 
 pub(super) async fn strip_hints(host: &impl Host, horizon: Horizon) -> Result<(), Failure> {
-    let horizon =
-        if bug::is_on(Bug::HintStrippedByOwnClock) { Horizon::agreed(vec![host.wall_ms()], 0) } else { horizon };
     let filter = Filter::new(Scope::All, horizon, Purpose::Strip);
     for target in host.hint_targets() {
         let mut after = None;

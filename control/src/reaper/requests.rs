@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    bug::{self, Bug},
     ident::{StoreKey, is_bucket_name, is_stored_name},
     layout::{Layout, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},
@@ -71,10 +70,8 @@ async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
             Ok(Reply::Working)
         }
         Request::Open { epoch, region_term, departures, rules } => {
-            if !bug::is_on(Bug::DepartureSkipped) {
-                let departures = Arc::clone(&departures);
-                host.blocking(move |host| host.join_departures(&departures)).await?;
-            }
+            let joined = Arc::clone(&departures);
+            host.blocking(move |host| host.join_departures(&joined)).await?;
             crate::lock_out::check_participant(host)?;
             with_state(host, |state, _| reaping.participant_mut().open(epoch, region_term, departures, rules, state))
         }

@@ -250,7 +250,7 @@ impl<H: Host> Replicator<H> {
         (next.term, next.primary) = (next.version, *me);
         next.change = Some(Change { region: *me, phase: Phase::Recovering });
         let lost_epochs = lost.iter().filter_map(|id| list.region(*id)).map(|region| region.ring.epoch + LOST_EPOCHS);
-        next.ballot_base += if bug::is_on(Bug::PromoteKeepsBallotBase) { 0 } else { lost_epochs.sum() };
+        next.ballot_base += lost_epochs.sum::<u64>();
         if self.host.versions().cluster >= Feature::Fences.since() {
             next.ballot_base += TAKEOVER_UNIT;
         }
@@ -322,9 +322,9 @@ impl<H: Host> Replicator<H> {
         // The last operations of a draining region may leave hints on nodes that have already reported.
         for _ in 0..if phase == Phase::Draining { 2 } else { 1 } {
             reports = self.survey(&asked).await;
-            let is_skipped = phase == Phase::Joining && bug::is_on(Bug::ActiveBeforePass);
+
             let progress = self.progress(list, &reports);
-            if progress != (Progress { permille: 1_000, obstacle: None }) && !is_skipped {
+            if progress != (Progress { permille: 1_000, obstacle: None }) {
                 return Ok(Some(progress.permille));
             }
         }
@@ -332,6 +332,7 @@ impl<H: Host> Replicator<H> {
         let mut epochs = reports.iter().filter_map(|(_, report)| Some(report.as_ref().ok()?.link(region)?.epoch));
         let has_moved = epochs.any(|epoch| list.region(region).is_some_and(|drained| epoch > drained.ring.epoch));
         let next = match phase {
+            Phase::Joining if bug::is_on(Bug::RegionJoinNeverEnds) => return Ok(None),
             Phase::Joining => list.with_change(None),
             Phase::Draining => with_ring(with_phase(Phase::Leaving), region, reports.remove(0).1?.ring),
             Phase::Leaving if has_moved => with_phase(Phase::Draining),
@@ -415,9 +416,7 @@ fn promoting(list: &RegionList, region: RegionId) -> Result<Option<RegionList>, 
 fn promoted(list: &RegionList, primary: RegionId, report: Report) -> RegionList {
     let mut next = RegionList { primary, ..list.with_change(None) };
     let passes = report.links.iter().filter(|link| list.awaits(link.region, primary));
-    if !bug::is_on(Bug::PromoteKeepsBallotBase) {
-        next.ballot_base += passes.clone().map(|link| link.epoch).max().unwrap_or(0) + 1;
-    }
+    next.ballot_base += passes.clone().map(|link| link.epoch).max().unwrap_or(0) + 1;
     next.floor_clock = passes.map(|link| link.floor_clock).fold(list.floor_clock, u64::max);
     with_ring(next, primary, report.ring)
 }

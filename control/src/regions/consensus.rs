@@ -8,6 +8,7 @@
 use std::rc::Rc;
 
 use dynamo::{
+    bug::{self, Bug},
     ident::NodeId,
     layout::{Layout, MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
@@ -112,6 +113,9 @@ impl<H: Host> Replicator<H> {
     pub(super) async fn decide(self: &Rc<Self>, known: &Membership, next: RegionList) -> Result<(), Failure> {
         if known.me != known.list.primary || next.version <= self.decided_version() {
             return Err(conflict());
+        }
+        if bug::is_on(Bug::RegionListDecidedAlone) {
+            return self.announce(Membership { me: known.me, list: next });
         }
         self.propose(known.me, known.acceptors(), next).await
     }

@@ -321,12 +321,6 @@ impl<H: Host> Replicator<H> {
         writes: &[LocalWrite],
         deadline: Tick,
     ) -> Vec<(usize, Failure)> {
-        if bug::is_on(Bug::FullQueueBlocks) && writes.iter().all(|it| link.queue.borrow().has_room(it.record.len())) {
-            writes.iter().for_each(|write| self.enqueue(link, write.store_key, Some(write.record.clone())));
-            if writes.iter().all(|write| !write.is_each_quorum) {
-                return Vec::new();
-            }
-        }
         let imports: Vec<Query> = writes.iter().map(|it| Query::Import(it.store_key, it.record.clone())).collect();
         let answers = match self.before(deadline, self.query(link.region, &imports, false)).await {
             Ok(result) => result.answers,

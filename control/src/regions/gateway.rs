@@ -12,7 +12,6 @@ use dynamo::{
     layout::{NodeIndex, View},
     merkle::UNREADABLE,
     operation::Failure,
-    peer::TreeSum,
     quorum::{CONFIGURATIONS_MAX, majority},
     ring::Ring,
     upgrade::Feature,
@@ -93,7 +92,7 @@ impl<H: Host> Replicator<H> {
         token: Option<u64>,
     ) -> Result<Reply, Failure> {
         let imports = queries.iter().any(Query::is_import);
-        let guard = (imports && !bug::is_on(Bug::ImportNotNoted)).then(|| self.in_flight.begin());
+        let guard = imports.then(|| self.in_flight.begin());
         let _write = imports.then(|| self.host.begin_write());
         let mut result = Answers { answers: vec![Answer::Deferred; queries.len()], ..Answers::default() };
         let refusals = self.announce_late_imports(&queries).await;
@@ -114,11 +113,6 @@ impl<H: Host> Replicator<H> {
         open.into_iter().for_each(|at| answers[at] = Answer::Failed(unavailable("the ring keeps changing")));
         let mut budget = Budget::default();
         answers.iter_mut().filter(|answer| !budget.take(answer.bytes())).for_each(|answer| *answer = Answer::Deferred);
-        for query in queries.into_iter().filter(|_| bug::is_on(Bug::ImportIsStreamed)) {
-            if let Query::Import(store_key, record) = query {
-                self.stream(store_key, Some(record));
-            }
-        }
         Ok(Reply::Answers { answers, epoch, floor_clock })
     }
 
@@ -231,10 +225,8 @@ impl<H: Host> Replicator<H> {
         let view = views.get(&partition).copied().unwrap_or_else(|| layout.view(partition));
         let Some(configurations) = ring.configurations(&id, &view) else { return Err(self.behind(view.hi)) };
         let is_new = |node: &NodeIndex| configurations.iter().all(|it| !it.owners.contains(node));
-        let successors = layout
-            .owners(partition)
-            .filter(|node| is_new(node) && !ring.is_force_removed(*node) && !bug::is_on(Bug::GatewayAsksFormerOwners))
-            .collect();
+        let successors =
+            layout.owners(partition).filter(|node| is_new(node) && !ring.is_force_removed(*node)).collect();
         let quorums = configurations.into_iter().map(|mut configuration| {
             let all = configuration.owners.len();
             configuration.owners.retain(|node| !ring.is_force_removed(*node));
@@ -251,9 +243,6 @@ impl<H: Host> Replicator<H> {
 
     fn conclude(&self, ring: &Ring, view: View, query: &Query, answer: Answer) -> Answer {
         match (query, answer) {
-            (Query::Sum(_), Answer::Stale(_)) if bug::is_on(Bug::PassSurvivesViewChange) => {
-                Answer::Sum { sum: TreeSum::default(), is_agreed: true }
-            }
             (_, Answer::Stale(newer)) if newer.bits != view.bits => self.behind(ring.epoch() + 1),
             (_, Answer::Stale(newer)) => {
                 let (epoch, views) = &mut *self.views.borrow_mut();

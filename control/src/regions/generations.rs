@@ -196,7 +196,7 @@ impl<H: Host> Replicator<H> {
 
     /// Makes every other region detect the copies of this one that were taken until now.
     pub(super) async fn outdate_copies(self: &Rc<Self>) -> Result<(), Failure> {
-        if !self.has_generations() || bug::is_on(Bug::ReapKeepsGeneration) {
+        if !self.has_generations() {
             return Ok(());
         }
         join_all(self.links().iter().map(|link| self.start_generation(link))).await.into_iter().collect()

@@ -2,7 +2,6 @@
 //! decided by Paxos in the primary region, and spreads with the calls between nodes.
 
 use dynamo::{
-    bug::{self, Bug},
     ident::NodeId,
     layout::{BucketProperties, Layout, MemberState},
     operation::Failure,
@@ -234,8 +233,7 @@ impl Membership {
     /// How many owners in other regions may have added siblings to a record. Those siblings outlive a removed region.
     pub fn remote_owners(&self) -> usize {
         let own = self.list.region(self.me).map_or(0, |region| region.ring.replicas);
-        let owners = usize::from(self.list.owners().max(self.list.peak_owners) - own);
-        if bug::is_on(Bug::FrameLimitOfOneRing) { 0 } else { owners }
+        usize::from(self.list.owners().max(self.list.peak_owners) - own)
     }
 
     pub fn role(&self) -> RegionRole {
@@ -245,7 +243,7 @@ impl Membership {
             is_linked: list.regions.iter().any(|region| region.id != *me),
             is_open: list.is_open(*me),
             is_primary: list.primary == *me,
-            decides: list.decider() == Some(*me) || bug::is_on(Bug::SecondaryDecides),
+            decides: list.decider() == Some(*me),
             is_changing: list.change.is_some(),
             ballot_base: list.ballot_epochs(),
             takeovers: list.ballot_base / TAKEOVER_UNIT,

@@ -76,7 +76,7 @@ impl<H: Host> Replicator<H> {
     /// is itself removed.
     pub(super) async fn confirm_membership(self: &Rc<Self>) -> Result<(), Failure> {
         let (known, ring, me) = (self.membership()?, self.host.ring(), self.host.sender().id);
-        if known.acceptors().contains(&me) || bug::is_on(Bug::RemovedNodeStreams) {
+        if known.acceptors().contains(&me) {
             return Ok(());
         }
         let acceptors = known.acceptors().iter().filter_map(|id| ring.newest().index_of(*id));
@@ -201,7 +201,7 @@ impl<H: Host> Replicator<H> {
             return barrier.result.clone().map(Reply::Barrier);
         }
         let known = self.membership()?;
-        if barriers.len() == if bug::is_on(Bug::BarrierResultEvicted) { 1 } else { BARRIERS_MAX } {
+        if barriers.len() == BARRIERS_MAX {
             barriers.remove(0);
         }
         barriers.push(Barrier { id, result: Ok(None) });

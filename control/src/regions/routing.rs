@@ -6,7 +6,6 @@
 use std::{pin::Pin, rc::Rc};
 
 use dynamo::{
-    bug::{self, Bug},
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
 };
@@ -64,7 +63,7 @@ impl<H: Host> Replicator<H> {
         let known = self.host.membership();
         if origin == Origin::OtherRing {
             match known.as_deref().filter(|known| !self.may_rejoin(known, call)) {
-                _ if !self.is_member() && !bug::is_on(Bug::DepartedGatewayServes) => {
+                _ if !self.is_member() => {
                     return refuse("the node at this address is not a member of its ring");
                 }
                 _ if call.to == RegionId::default() && call.request == Request::Survey => return Ok(None),
@@ -111,7 +110,7 @@ impl<H: Host> Replicator<H> {
             link.has_traffic.update(|had| had || call.request.moves_records());
         }
         let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
-        let is_stale = imports && call.token != self.token() && !bug::is_on(Bug::BatchHasNoMark);
+        let is_stale = imports && call.token != self.token();
         Ok(is_stale.then_some(Reply::NeedsToken))
     }
 
@@ -291,5 +290,5 @@ impl<H: Host> Replicator<H> {
 
 /// An unknown region with a higher id was added by a list that this node does not have yet.
 fn is_removed(known: &Membership, region: RegionId) -> bool {
-    known.list.region(region).is_none() && region.0 <= known.list.version && !bug::is_on(Bug::RemovedRegionAccepted)
+    known.list.region(region).is_none() && region.0 <= known.list.version
 }

@@ -4,11 +4,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dynamo::{
-    bug::{self, Bug},
-    ident::StoreKey,
-    peer::TreePath,
-};
+use dynamo::{ident::StoreKey, peer::TreePath};
 
 use super::{Answer, Host, Link, Query, Replicator};
 
@@ -37,7 +33,7 @@ impl<H: Host> Replicator<H> {
     /// A node that has left its ring may not send. The other region pulls the records from their owners, as after a
     /// crash.
     pub(super) fn discard_if_departed(&self, link: &Link) {
-        if !self.is_member() && !bug::is_on(Bug::RemovedNodeStreams) {
+        if !self.is_member() {
             let serial = link.queue.borrow().next_serial();
             link.queue.borrow_mut().discard_below(serial);
             link.sync.borrow_mut().dirty.clear();

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use dynamo::{
     autopilot::Mark,
-    bug::{self, Bug},
     layout::{
         Layout,
         MemberState::{Active, Leaving},
@@ -65,7 +64,7 @@ pub async fn run(host: &impl Host) {
 /// proposal.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let is_prepared = host.own_versions().prepared >= Feature::Fences.since();
-    if !is_prepared || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
+    if !is_prepared || old.electors == new.electors {
         return Ok(());
     }
     let has_lock_outs = || lock_out::may_be_missed(&**host, old);

@@ -57,7 +57,7 @@ impl GrantState {
 
     fn is_concurrent_with(&self, other: &Self) -> bool {
         let is_untracked = self.seen.is_empty() && other.seen.is_empty();
-        !(is_untracked || self.has_seen(other) || other.has_seen(self) || bug::is_on(Bug::MergeCombinesGrants))
+        !(is_untracked || self.has_seen(other) || other.has_seen(self))
     }
 
     fn see(&mut self, timestamps: impl Iterator<Item = (NodeId, u64)>) {
@@ -149,7 +149,7 @@ impl Account {
 
     pub(super) fn join(&mut self, other: &Self) {
         // Changes belong to one incarnation of a user, and end with it.
-        if self.since != other.since && !bug::is_on(Bug::EditOutlivesUser) {
+        if self.since != other.since {
             if self.since < other.since {
                 self.clone_from(other);
             }

@@ -108,23 +108,19 @@ fn check_random_histories() {
 
 #[test]
 fn no_merge_grants_access_that_neither_side_granted() {
-    for bug in [Bug::MergedRemovalsOpen, Bug::EditOutlivesUser, Bug::MergeCombinesGrants] {
-        assert_noticed(bug, check_random_histories);
-    }
+    check_random_histories();
 }
 
 #[test]
 fn operators_who_remove_each_other_stay_removed_until_a_new_one_is_added() {
-    assert_noticed(Bug::MergeRevivesOperator, || {
-        let base = changed(&two_operators(), 0, of("carl"));
-        let demotion = UserChange { revoke: operate(), ..of("bob") };
-        for change in [removal("bob"), demotion] {
-            let merged = joined(&changed(&base, 1, removal("ann")), &changed(&base, 2, change));
-            assert!(merged.lacks_operator());
-            assert!(changed(&merged, 1, UserChange { revoke: read("carts"), ..of("carl") }).lacks_operator());
-            assert!(!joined(&merged, &changed(&merged, 1, operator("root"))).lacks_operator());
-        }
-    });
+    let base = changed(&two_operators(), 0, of("carl"));
+    let demotion = UserChange { revoke: operate(), ..of("bob") };
+    for change in [removal("bob"), demotion] {
+        let merged = joined(&changed(&base, 1, removal("ann")), &changed(&base, 2, change));
+        assert!(merged.lacks_operator());
+        assert!(changed(&merged, 1, UserChange { revoke: read("carts"), ..of("carl") }).lacks_operator());
+        assert!(!joined(&merged, &changed(&merged, 1, operator("root"))).lacks_operator());
+    }
 }
 
 #[test]

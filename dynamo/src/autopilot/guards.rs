@@ -20,7 +20,7 @@ pub(super) fn check_cluster(seen: &Observation<'_>, requests: &Requests<'_>) -> 
     if seen.reports.values().any(|report| report.epoch > seen.layout().epoch) {
         return Err(Wait::Behind);
     }
-    if requests.by_operators > 0 && !bug::is_on(Bug::AutopilotCommitsOperatorsChange) {
+    if requests.by_operators > 0 {
         return Err(Wait::OperatorChanges(requests.by_operators));
     }
     Ok(())
@@ -86,7 +86,7 @@ fn check_quorums(seen: &Observation<'_>, plan: &Plan) -> Result<(), Wait> {
 /// per node could never shrink.
 fn check_zones(old: &Layout, new: &Layout) -> Result<(), Wait> {
     let [before, after] = [old, new].map(|layout| active(layout).map(|member| &member.zone).collect::<BTreeSet<_>>());
-    if after.len() >= before.len().min(old.replicas.into()) || bug::is_on(Bug::RemovesWholeZone) {
+    if after.len() >= before.len().min(old.replicas.into()) {
         return Ok(());
     }
     Err(Wait::LosesZone(before.difference(&after).copied().cloned().collect()))

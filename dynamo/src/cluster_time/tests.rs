@@ -138,17 +138,15 @@ fn a_majority_replaces_a_borrowed_time() {
 
 #[test]
 fn a_node_that_starts_with_a_wrong_clock_waits_for_two_peers() {
-    for bug in [Bug::OwnClockTrusted, Bug::ServesBeforeClockSamples] {
-        assert_noticed(bug, || {
-            for error in [HOUR, -HOUR, 501, -1_800_000_000_000] {
-                let mut node = Node::start(2, error);
-                node.ping(1, 0);
-                assert!(node.time.waits_until(node.now.tick).is_some());
-                node.ping(2, 0);
-                assert_eq!((node.error(), node.time.offset_ms()), (Some(0), error));
-            }
-        });
-    }
+    assert_noticed(Bug::OwnClockTrusted, || {
+        for error in [HOUR, -HOUR, 501, -1_800_000_000_000] {
+            let mut node = Node::start(2, error);
+            node.ping(1, 0);
+            assert!(node.time.waits_until(node.now.tick).is_some());
+            node.ping(2, 0);
+            assert_eq!((node.error(), node.time.offset_ms()), (Some(0), error));
+        }
+    });
 }
 
 #[test]

@@ -14,7 +14,6 @@ use super::{
     effects::PeerCallResult,
 };
 use crate::{
-    bug::{self, Bug},
     crdt::retention::Checkpoint,
     ident::{NodeId, StoreKey},
     layout::{NodeIndex, View},
@@ -141,8 +140,6 @@ impl Poll {
 
     /// Whether the owners had everything from the fallbacks and former owners by this time.
     pub(super) fn was_clear_at(&self, time: Tick) -> bool {
-        self.awaited.is_empty()
-            && self.last_answer < time
-            && (!self.is_held || bug::is_on(Bug::CheckpointIgnoresHandoff))
+        self.awaited.is_empty() && self.last_answer < time && !self.is_held
     }
 }

@@ -4,7 +4,6 @@
 use alloc::format;
 
 use crate::{
-    bug::{self, Bug},
     layout::{BucketProperties, ConflictRule, Level},
     operation::{Consistency, ErrorCode, Failure, ReadQuorum, WriteQuorum},
     quorum::majority,
@@ -52,7 +51,7 @@ impl RequiredReplies {
             Self::Majority => majority,
             Self::All => owners,
         };
-        if is_raised && !bug::is_on(Bug::NoRaiseWhileJoint) { asked.max(majority) } else { asked }
+        if is_raised { asked.max(majority) } else { asked }
     }
 }
 
@@ -98,19 +97,14 @@ impl ResolvedConsistency {
             WriteQuorum::Count(count) if count <= n => RequiredReplies::Number(count),
             WriteQuorum::Count(_) => return Err(too_much(asked, replicas)),
         };
-        let is_sloppy = level == Level::Available || bug::is_on(Bug::FallbackCountsForQuorum);
+        let is_sloppy = level == Level::Available;
         let owners = if n == replicas { usize::MAX } else { usize::from(n) };
         Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic, rule: bucket.conflict_rule })
     }
 
     /// A touch needs a majority of the owners at every level. With fewer, the others could strip or reap what it has extended.
     pub(super) fn of_touch(bucket: &BucketProperties, replicas: u8) -> Result<Self, Failure> {
-        let atomic = Self::resolve(&Consistency::ATOMIC, bucket, replicas)?;
-        Ok(if bug::is_on(Bug::TouchCountsFallback) {
-            Self { is_sloppy: true, is_atomic: false, ..atomic }
-        } else {
-            atomic
-        })
+        Self::resolve(&Consistency::ATOMIC, bucket, replicas)
     }
 
     /// In a strong bucket a majority decides, and nothing else would keep its promise.

@@ -136,8 +136,6 @@ pub struct LocalWrite {
     pub store_key: StoreKey,
     pub record: Bytes,
     pub reply: Reply,
-    /// Always set, except by failpoints.
-    pub is_each_quorum: bool,
 }
 
 /// The actions that the driver must take after a heartbeat.

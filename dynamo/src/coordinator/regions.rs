@@ -67,13 +67,12 @@ impl OperationState {
     /// Acknowledges a write, at once or when the other regions have its record.
     pub(super) fn acknowledge(&mut self, mut reply: Reply, record: Option<&Bytes>, shared: &mut Shared) {
         let is_each_quorum = self.writes_at_each_quorum();
-        let waits = is_each_quorum || bug::is_on(Bug::LocalWriteAwaitsStream) || bug::is_on(Bug::FullQueueBlocks);
+        let waits = is_each_quorum || bug::is_on(Bug::LocalWriteAwaitsStream);
         if is_each_quorum && let Err(failure) = self.check_term(shared) {
             reply.outcome = Outcome::Failed(failure.after_another());
         } else if let Some(record) = record.filter(|_| waits && shared.role.is_linked).cloned() {
             self.is_answered = true;
-            let write =
-                Box::new(LocalWrite { store_key: self.operation.address.store_key, record, reply, is_each_quorum });
+            let write = Box::new(LocalWrite { store_key: self.operation.address.store_key, record, reply });
             let work = RegionWork::Replicate { request: self.request, write, deadline: self.deadline };
             return shared.effects.push(Effect::Regions(work));
         }

@@ -123,7 +123,7 @@ impl Route {
             if count == in_use {
                 continue;
             }
-            if ring.is_force_removed(owner) && !bug::is_on(Bug::CountForceRemovedOwner) {
+            if ring.is_force_removed(owner) {
                 force_removed += 1;
                 continue;
             }
@@ -267,7 +267,7 @@ impl Route {
     }
 
     pub(super) fn read_quorums(&self, consistency: &ResolvedConsistency) -> Result<Quorums, Failure> {
-        self.quorums(consistency.read, consistency.is_sloppy, bug::is_on(Bug::ReadNewestOnly))
+        self.quorums(consistency.read, consistency.is_sloppy, false)
     }
 
     pub(super) fn write_quorums(&self, consistency: &ResolvedConsistency) -> Result<Quorums, Failure> {

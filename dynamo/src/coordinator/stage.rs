@@ -7,7 +7,6 @@ use super::{
     failure,
     forward::ForwardStage,
     reads::{get::ReadStage, write_back::WriteBackStage},
-    route::Route,
     state::{OperationState, Shared, Transition},
     strong::{
         paxos_round::PaxosRound,
@@ -188,15 +187,6 @@ impl Stage {
             Self::Write(write) => write.take_minted(),
             Self::AwaitingLayout(minted) => minted.take(),
             Self::CatchUp(_) | Self::Read(_) | Self::WriteBack(_) | Self::PaxosRound(_) | Self::Forward(_) => None,
-        }
-    }
-
-    /// A failpoint: counts what was acknowledged under the old view.
-    pub(super) fn keep_acknowledgements(&mut self, before: Self, previous_route: &Route, state: &OperationState) {
-        match (self, before) {
-            (Self::Write(write), Self::Write(before)) => write.keep(&before, previous_route, state),
-            (Self::Read(read), Self::Read(before)) => read.keep(before, previous_route, state),
-            _ => {}
         }
     }
 }

@@ -46,7 +46,7 @@ use crate::{
     ring::LookupError,
     tick::Tick,
     token,
-    version::{Content, put::ReadContext},
+    version::Content,
 };
 
 /// The maximum number of restarts of an operation, each under a newer view. This lets the maximum number of active
@@ -227,7 +227,7 @@ fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage,
         }
         return coordinate(state, shared);
     }
-    if may_forward && !repairs_anywhere(state) {
+    if may_forward {
         return match ForwardStage::begin(state, shared)? {
             Some(forwarding) => Ok(Stage::Forward(forwarding)),
             None => coordinate_as_fallback(state, shared),
@@ -244,19 +244,13 @@ fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage,
 /// Begins an operation that this node coordinates as a fallback.
 pub(super) fn coordinate_as_fallback(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
     let (layout, id) = (shared.layout(), state.operation.address.store_key.id());
-    let is_custodian =
-        |me| shared.config.custody.includes(layout, layout.partition(&id), me) || repairs_anywhere(state);
+    let is_custodian = |me| shared.config.custody.includes(layout, layout.partition(&id), me);
     let Some(me) = shared.as_fallback().filter(|me| is_custodian(*me)) else {
         return Err(failure::not_a_fallback(state));
     };
     shared.counters.coordinated_as_fallback += 1;
     state.route = state.route.with_fallback_coordinator(me);
     coordinate(state, shared)
-}
-
-/// A failpoint: any node coordinates a get, and so repairs the owners.
-fn repairs_anywhere(state: &OperationState) -> bool {
-    bug::is_on(Bug::OutsiderRepairs) && state.consistency.is_sloppy && !state.writes()
 }
 
 pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
@@ -336,7 +330,7 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
         state.attempt.witness.is_some() || state.route.write_quorums(&state.consistency).is_ok_and(|it| it.need() > 1)
     };
     write.fencing.may_catch_up_later =
-        may_catch_up && state.may_mint_again(shared) && awaits_peer() && !shared.trusts_itself(state);
+        may_catch_up && state.may_mint_again(shared) && awaits_peer() && !bug::is_on(Bug::ReturnedOwnerTrustsItself);
     // A new sibling has no context that would bring the write fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     let may_miss_conflict = write.fencing.condition.is_some()
@@ -460,12 +454,7 @@ pub(super) fn restart(mut before: Stage, state: &mut OperationState, shared: &mu
         return Err(failure::too_many_view_changes(state));
     }
     state.restarts += 1;
-    let previous_route = state.route;
-    let mut stage = resume(before.take_minted(), state, shared)?;
-    if bug::is_on(Bug::KeepAcksAcrossViews) {
-        stage.keep_acknowledgements(before, &previous_route, state);
-    }
-    Ok(stage)
+    resume(before.take_minted(), state, shared)
 }
 
 /// Starts an operation again. If it minted a version under an earlier view, it continues with that version.
@@ -530,9 +519,6 @@ fn open_basis(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Mi
             let opened = open(&shared.config.token_key);
             let others = || shared.config.accepted_token_keys.iter().find_map(|key| open(key).ok());
             match opened.or_else(|error| others().ok_or(error)) {
-                Ok(seen) if bug::is_on(Bug::ContextSkipsGuard) => {
-                    Ok(MintBasis::Context(ReadContext { guard: None, ..seen }))
-                }
                 Ok(seen) => Ok(MintBasis::Context(seen)),
                 Err(error) => Err(error.failure()),
             }

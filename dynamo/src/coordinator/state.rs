@@ -23,7 +23,6 @@ use super::{
     writes::slow_disks::Disks,
 };
 use crate::{
-    bug::{self, Bug},
     command::Attempt,
     hedging::HedgeBudget,
     ident::NodeId,
@@ -267,7 +266,7 @@ impl Shared {
     /// This node, if it may be a fallback. Only an active member may: once it has left the ring or was
     /// force-removed, no node accepts its hints.
     pub(super) fn as_fallback(&self) -> Option<NodeIndex> {
-        self.config.me.filter(|&me| self.config.ring.newest().is_active(me) || bug::is_on(Bug::CountForceRemovedOwner))
+        self.config.me.filter(|&me| self.config.ring.newest().is_active(me))
     }
 
     /// Adds the next fallback to a route, if there is one. `None` also when the number of partitions has doubled since
@@ -289,7 +288,7 @@ impl Shared {
         // A force-removed node may still own a partition that could not be moved away from it.
         let may_be_one = |node: NodeIndex| {
             let is_unreachable = self.unreachable.get(usize::from(node.0)).copied().unwrap_or(true);
-            !is_unreachable && (!ring.is_force_removed(node) || bug::is_on(Bug::CountForceRemovedOwner))
+            !is_unreachable && !ring.is_force_removed(node)
         };
         let find = || self.config.custody.live_fallbacks(ring.newest(), partition, may_be_one).collect();
         self.fallbacks.entry(partition).or_insert_with(find)
@@ -412,7 +411,7 @@ impl OperationState {
     /// without an operation id, and only its client can retry an update, because it must leave its lane afterwards.
     pub(super) fn is_unrepeatable(&self) -> bool {
         let action = &self.operation.action;
-        action.is_update() && !bug::is_on(Bug::NodeResendsUpdate) || action.op_id().is_some_and(|id| id.is_none())
+        action.is_update() || action.op_id().is_some_and(|id| id.is_none())
     }
 
     /// Whether a replica has reported a view that is newer than the operation's.

@@ -9,10 +9,7 @@
 use alloc::{borrow::Cow, collections::BTreeSet, vec::Vec};
 
 use super::{Dot, Entry, Item, Kind, State};
-use crate::{
-    bug::{self, Bug},
-    ident::OpId,
-};
+use crate::ident::OpId;
 
 /// Records that a retried operation has added to a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,7 +188,7 @@ impl Entry {
             Item::Member | Item::Register { .. } => !is_amount && self.dot == dot,
             Item::Share { since, .. } => {
                 (is_amount && self.dot.writer == dot.writer && (since..=self.dot.seq).contains(&dot.seq))
-                    && (reset < dot.seq || bug::is_on(Bug::CancelIgnoresReset))
+                    && reset < dot.seq
             }
             Item::MergedMember | Item::Pending { .. } | Item::Reset { .. } | Item::Note(_) => false,
         }

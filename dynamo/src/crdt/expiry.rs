@@ -125,7 +125,7 @@ impl Object {
     /// Removes each expiry that a version has only inherited from an incarnation that had already ended: a concurrent
     /// version has seen that TTL, and was deleted or had expired when this one was written.
     pub(crate) fn lift_ended_ttls(&mut self) {
-        let is_lifted = |version: &&Version| self.has_ended_ttl(version);
+        let is_lifted = |version: &&Version| self.has_ended_ttl(version) && !bug::is_on(Bug::EndedTtlInherited);
         let lifted: Vec<_> = self.versions.iter().filter(is_lifted).map(|version| version.dot).collect();
         for version in self.versions.iter_mut().filter(|version| lifted.contains(&version.dot)) {
             version.expires = EXPIRES_LIFTED;

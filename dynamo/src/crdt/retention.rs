@@ -23,7 +23,6 @@ use super::{
     update::{Attempt, Change, Update, count},
 };
 use crate::{
-    bug::{self, Bug},
     hlc::{self, clock_of},
     ident::{
         OpId,
@@ -197,7 +196,7 @@ impl Attempt {
 
     /// Whether all owners have the mark or note with this dot.
     fn is_confirmed(&self, dot: Dot) -> bool {
-        self.retention.checkpoint.as_ref().is_some_and(|it| it.covers(dot)) || bug::is_on(Bug::AttemptsForgottenByAge)
+        self.retention.checkpoint.as_ref().is_some_and(|it| it.covers(dot))
     }
 
     /// Whether the client of an operation with this tick has had time to retry it.
@@ -233,7 +232,7 @@ impl State {
         if has_idempotency_key {
             return self.admit_key(attempt);
         }
-        if since == 0 || bug::is_on(Bug::ForgottenRetryApplied) {
+        if since == 0 {
             return Ok(());
         }
         // Another node may have dated the attempt, and two clocks can be off in opposite directions.
@@ -288,7 +287,6 @@ impl State {
         for pool in [Pool::Keys, Pool::Retries] {
             let kept_min = if pool == Pool::Keys || region.is_some() { bounds.notes } else { bounds.settled_notes };
             let kept_max = match pool {
-                _ if bug::is_on(Bug::AttemptsForgottenByCount) => Some(kept_min),
                 _ if pool != Pool::of(attempt.operation) => None,
                 Pool::Keys if has_idempotency_key => Some(bounds.keys + 1),
                 Pool::Keys | Pool::Retries => was_full.then_some(bounds.attempts_max),
@@ -302,7 +300,7 @@ impl State {
             }
         }
         forgotten = forgotten.max(self.forget_marks(attempt));
-        if forgotten > self.watermark() && !bug::is_on(Bug::AttemptsForgottenByCount) {
+        if forgotten > self.watermark() {
             self.mark(OpId { client: WATERMARK_LANE, sequence: forgotten }, dot);
         }
         has_excess |= self.lanes().count() > bounds.marks;
@@ -363,12 +361,12 @@ impl State {
     /// latest operation may have the lowest tick.
     pub(super) fn forget_marks(&mut self, attempt: &Attempt) -> u64 {
         let Bounds { marks: kept_min, attempts_max, .. } = attempt.retention.bounds;
-        let is_by_count = bug::is_on(Bug::AttemptsForgottenByCount) || bug::is_on(Bug::MarksEvictedBeforeSettling);
+
         let is_settled =
             |mark: &Mark| attempt.is_past_window(mark.operation, mark.tick) && attempt.is_confirmed(mark.dot);
         let describe = |lane: &[Mark]| {
             let tick = lane.iter().map(|mark| mark.tick).max()?;
-            Some((tick, lane[0].operation.client, is_by_count || lane.iter().all(is_settled)))
+            Some((tick, lane[0].operation.client, lane.iter().all(is_settled)))
         };
         let mut lanes: Vec<_> = self.lanes().filter_map(describe).collect();
         let (mut evicted, mut forgotten) = (BTreeSet::new(), 0);

@@ -22,7 +22,6 @@ use super::{
     wrong_kind,
 };
 use crate::{
-    bug::{self, Bug},
     hlc::clock_of,
     ident::OpId,
     layout::ConflictRule,
@@ -279,7 +278,7 @@ impl JoinedState {
             self.expired.extract_if(.., |part| may_clear(&part.state)).for_each(|part| self.state.join(&part.state));
         }
         let is_extended = attempt.has_notes || self.state.is_extended();
-        for Part { state, .. } in self.expired.iter().filter(|_| !bug::is_on(Bug::WriterNotReborn)) {
+        for Part { state, .. } in &self.expired {
             let births = state.seen.keys().map(|writer| writer.birth);
             self.state.retired = births.fold(self.state.retired.max(state.retired), u64::max);
         }
@@ -312,7 +311,6 @@ impl JoinedState {
                 && !version.is_demoted()
                 && !own.is_related(&state)
                 && now < state.born.saturating_add(ttl)
-                && !bug::is_on(Bug::UpdateTrustsOwnClock)
         };
         let mut kept: Vec<Version> = expired.into_iter().filter(may_live).map(|part| part.version).collect();
         kept.sort_by_key(|version| Reverse(version.expires));

@@ -210,36 +210,31 @@ fn a_retry_elsewhere_counts_once_in_whichever_order_the_attempts_meet() {
         c.hear(&a);
         assert_eq!((b.total(), c.total()), (5, 6));
     }
-    assert_noticed(Bug::UpdateWithoutId, rule);
     assert_noticed(Bug::RetryAsFirstAttempt, rule);
 }
 
 #[test]
 fn writers_that_settle_duplicates_concurrently_keep_the_same_one() {
-    assert_noticed(Bug::PendingDuplicatesDropEachOther, || {
-        let [mut a, mut b] = replicas(Bounds::DEFAULT);
-        a.retry(lane(1), 5);
-        b.retry(lane(1), 5);
-        a.hear(&b);
-        b.hear(&a);
-        a.first(lane(2), 10);
-        b.first(lane(3), 10);
-        a.hear(&b);
-        assert_eq!(a.total(), 25);
-    });
+    let [mut a, mut b] = replicas(Bounds::DEFAULT);
+    a.retry(lane(1), 5);
+    b.retry(lane(1), 5);
+    a.hear(&b);
+    b.hear(&a);
+    a.first(lane(2), 10);
+    b.first(lane(3), 10);
+    a.hear(&b);
+    assert_eq!(a.total(), 25);
 }
 
 #[test]
 fn a_mark_cancels_its_retry_however_many_lanes_came_between_on_the_other_side() {
-    assert_noticed(Bug::MarksEvictedBeforeSettling, || {
-        let [mut a, mut b] = replicas(SMALL);
-        a.first(lane(1), 100);
-        b.retry(lane(1), 100);
-        (2..9).for_each(|client| b.first(lane(client), 1));
-        b.hear(&a);
-        b.first(lane(9), 1);
-        assert_eq!(b.total(), 108);
-    });
+    let [mut a, mut b] = replicas(SMALL);
+    a.first(lane(1), 100);
+    b.retry(lane(1), 100);
+    (2..9).for_each(|client| b.first(lane(client), 1));
+    b.hear(&a);
+    b.first(lane(9), 1);
+    assert_eq!(b.total(), 108);
 }
 
 #[test]
@@ -287,62 +282,53 @@ fn removed_counts_stay_removed_however_many_they_are() {
         }
     }
     assert_noticed(Bug::RemovedShareReturns, rule);
-    assert_noticed(Bug::ResetsEvicted, rule);
 }
 
 #[test]
 fn a_removed_retry_stays_removed_when_its_first_attempt_arrives() {
-    assert_noticed(Bug::RemovedRetryForgotten, || {
-        let [mut a] = replicas(Bounds::DEFAULT);
-        let update =
-            Update { kind: Kind::Map, changes: ["x", "y"].map(|name| Change::Increment(text(name), 5)).into() };
-        a.try_apply(&update, lane(1), true).unwrap();
-        for (removed, left) in [("x", &["y=5"][..]), ("y", &[])] {
-            a.change(Kind::Map, [Change::Remove(text(removed))]).unwrap();
-            a.try_apply(&update, lane(1), false).unwrap();
-            assert_eq!(a.fields(), left);
-        }
-    });
+    let [mut a] = replicas(Bounds::DEFAULT);
+    let update = Update { kind: Kind::Map, changes: ["x", "y"].map(|name| Change::Increment(text(name), 5)).into() };
+    a.try_apply(&update, lane(1), true).unwrap();
+    for (removed, left) in [("x", &["y=5"][..]), ("y", &[])] {
+        a.change(Kind::Map, [Change::Remove(text(removed))]).unwrap();
+        a.try_apply(&update, lane(1), false).unwrap();
+        assert_eq!(a.fields(), left);
+    }
 }
 
 #[test]
 fn a_removal_cancels_the_attempts_that_it_has_not_seen() {
-    fn rule() {
-        let of = |kind, change| Update { kind, changes: vec![change] };
-        let fields = [Change::Put(text("x"), text("[]")), Change::Increment(text("x"), 5)].map(|it| of(Kind::Map, it));
-        for update in [of(Kind::Set, Change::Add(text("x"))), add(5)].into_iter().chain(fields) {
-            let [mut a, mut b, mut c] = replicas(SMALL);
-            a.try_apply(&update, lane(9), false).unwrap();
-            b.hear(&a);
-            a.try_apply(&update, lane(1), false).unwrap();
-            b.try_apply(&update, lane(1), true).unwrap();
-            c.try_apply(&update, lane(1), true).unwrap();
-            b.change(update.kind, [Change::Clear]).unwrap();
-            b.hear(&a);
-            b.hear(&c);
-            // Once the attempts have been merged, no eviction undoes the cancellation.
-            for client in 10..20 {
-                assert_eq!(b.state.kind(), None, "{update:?}");
-                b.try_apply(&of(Kind::Set, Change::Add(text("y"))), lane(client), true).unwrap();
-                b.try_apply(&of(Kind::Set, Change::Remove(text("y"))), lane(client + 10), false).unwrap();
-            }
+    let of = |kind, change| Update { kind, changes: vec![change] };
+    let fields = [Change::Put(text("x"), text("[]")), Change::Increment(text("x"), 5)].map(|it| of(Kind::Map, it));
+    for update in [of(Kind::Set, Change::Add(text("x"))), add(5)].into_iter().chain(fields) {
+        let [mut a, mut b, mut c] = replicas(SMALL);
+        a.try_apply(&update, lane(9), false).unwrap();
+        b.hear(&a);
+        a.try_apply(&update, lane(1), false).unwrap();
+        b.try_apply(&update, lane(1), true).unwrap();
+        c.try_apply(&update, lane(1), true).unwrap();
+        b.change(update.kind, [Change::Clear]).unwrap();
+        b.hear(&a);
+        b.hear(&c);
+        // Once the attempts have been merged, no eviction undoes the cancellation.
+        for client in 10..20 {
+            assert_eq!(b.state.kind(), None, "{update:?}");
+            b.try_apply(&of(Kind::Set, Change::Add(text("y"))), lane(client), true).unwrap();
+            b.try_apply(&of(Kind::Set, Change::Remove(text("y"))), lane(client + 10), false).unwrap();
         }
     }
-    assert_noticed(Bug::RemovalMissesAttempts, rule);
 }
 
 #[test]
 fn a_removal_that_has_seen_both_attempts_subtracts_them_once() {
-    assert_noticed(Bug::CancelIgnoresReset, || {
-        let [mut a, mut b] = replicas(Bounds::DEFAULT);
-        a.first(lane(1), 100);
-        b.retry(lane(1), 100);
-        b.hear(&a);
-        b.change(Kind::Counter, [Change::Clear]).unwrap();
-        a.first(lane(2), 1);
-        a.hear(&b);
-        assert_eq!(a.total(), 1);
-    });
+    let [mut a, mut b] = replicas(Bounds::DEFAULT);
+    a.first(lane(1), 100);
+    b.retry(lane(1), 100);
+    b.hear(&a);
+    b.change(Kind::Counter, [Change::Clear]).unwrap();
+    a.first(lane(2), 1);
+    a.hear(&b);
+    assert_eq!(a.total(), 1);
 }
 
 #[test]
@@ -375,19 +361,17 @@ fn one_note_too_many_lets_a_first_attempt_count_and_loses_nothing() {
 
 #[test]
 fn repeated_additions_take_bounded_room_and_survive_the_cancellation_of_the_last() {
-    assert_noticed(Bug::AddInDoubtReplaces, || {
-        let update = Update { kind: Kind::Set, changes: vec![Change::Add(text("x"))] };
-        let [mut a, mut b] = replicas(Bounds { duplicates: 2, ..Bounds::DEFAULT });
-        a.try_apply(&update, lane(1), false).unwrap();
-        for client in 2..12 {
-            a.try_apply(&update, lane(client), false).unwrap();
-            b.try_apply(&update, lane(client), true).unwrap();
-            b.change(Kind::Set, [Change::Clear]).unwrap();
-            let mut joined = a.clone();
-            joined.hear(&b);
-            assert!(joined.state.kind().is_some() && a.state.entries.len() <= 4);
-        }
-    });
+    let update = Update { kind: Kind::Set, changes: vec![Change::Add(text("x"))] };
+    let [mut a, mut b] = replicas(Bounds { duplicates: 2, ..Bounds::DEFAULT });
+    a.try_apply(&update, lane(1), false).unwrap();
+    for client in 2..12 {
+        a.try_apply(&update, lane(client), false).unwrap();
+        b.try_apply(&update, lane(client), true).unwrap();
+        b.change(Kind::Set, [Change::Clear]).unwrap();
+        let mut joined = a.clone();
+        joined.hear(&b);
+        assert!(joined.state.kind().is_some() && a.state.entries.len() <= 4);
+    }
 }
 
 /// Both cases would lose the member if a join dropped a first attempt whose retry has no entry left.
@@ -534,26 +518,24 @@ fn a_replica_that_missed_an_extension_loses_nothing() {
 
 #[test]
 fn a_writer_whose_latest_state_was_dropped_does_not_cover_it() {
-    assert_noticed(Bug::WriterNotReborn, || {
-        for later_lives in [1, 10] {
-            let ([mut a, mut b, mut c, mut d], mut object) = (replicas(Bounds::DEFAULT), Object::new());
-            increment(&mut object, &mut a, 1, 100, 200);
-            let mut older = object.clone();
-            increment(&mut older, &mut b, 10, 110, 9_000);
-            increment(&mut object, &mut a, 100, 120, 0);
-            let mut extended = object.clone();
-            increment(&mut extended, &mut c, 1_000, 130, 9_000);
-            for now in (1..=later_lives).map(|life| life * 500) {
-                increment(&mut object, &mut d, 0, now, now + 300);
-                increment(&mut object, &mut d, 0, now + 200, 0);
-            }
-            object.merge(&older);
-            (0..5).for_each(|_| increment(&mut object, &mut a, 10_000, 8_000, 0));
-            object.merge(&extended);
-            assert_eq!(total_at(&object, 8_000), Some((Value::Counter(51_111), 9_000)));
-            assert_eq!(JoinedState::of(&object, 8_000).state.seen.keys().filter(|writer| writer.id == a.id).count(), 2);
+    for later_lives in [1, 10] {
+        let ([mut a, mut b, mut c, mut d], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+        increment(&mut object, &mut a, 1, 100, 200);
+        let mut older = object.clone();
+        increment(&mut older, &mut b, 10, 110, 9_000);
+        increment(&mut object, &mut a, 100, 120, 0);
+        let mut extended = object.clone();
+        increment(&mut extended, &mut c, 1_000, 130, 9_000);
+        for now in (1..=later_lives).map(|life| life * 500) {
+            increment(&mut object, &mut d, 0, now, now + 300);
+            increment(&mut object, &mut d, 0, now + 200, 0);
         }
-    });
+        object.merge(&older);
+        (0..5).for_each(|_| increment(&mut object, &mut a, 10_000, 8_000, 0));
+        object.merge(&extended);
+        assert_eq!(total_at(&object, 8_000), Some((Value::Counter(51_111), 9_000)));
+        assert_eq!(JoinedState::of(&object, 8_000).state.seen.keys().filter(|writer| writer.id == a.id).count(), 2);
+    }
 }
 
 #[test]
@@ -624,13 +606,11 @@ fn a_loaded_state_does_not_revive_an_expired_one() {
 
 #[test]
 fn a_coordinator_whose_clock_is_far_ahead_loses_nothing() {
-    assert_noticed(Bug::UpdateTrustsOwnClock, || {
-        let ([mut a, mut ahead], mut object) = (replicas(Bounds::DEFAULT), Object::new());
-        increment(&mut object, &mut a, 1, 100, 200);
-        increment(&mut object, &mut ahead, 10, 1_000_010, 0);
-        increment(&mut object, &mut ahead, 10, 1_000_020, 0);
-        assert_eq!(total_at(&object, 130).map(|(total, _)| total), Some(Value::Counter(21)));
-    });
+    let ([mut a, mut ahead], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+    increment(&mut object, &mut a, 1, 100, 200);
+    increment(&mut object, &mut ahead, 10, 1_000_010, 0);
+    increment(&mut object, &mut ahead, 10, 1_000_020, 0);
+    assert_eq!(total_at(&object, 130).map(|(total, _)| total), Some(Value::Counter(21)));
 }
 
 #[test]

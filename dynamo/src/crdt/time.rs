@@ -7,11 +7,7 @@
 //! waiting for real time to catch up.
 
 use super::{Dot, State, retention::OTHER_REGION_WINDOW_MS, update::Attempt};
-use crate::{
-    bug::{self, Bug},
-    hlc::clock_of,
-    ident::OpId,
-};
+use crate::{hlc::clock_of, ident::OpId};
 
 /// The reserved lane (client ID) whose sequence number stores the offset.
 pub(super) const OFFSET_LANE: u64 = u64::from_be_bytes(*b"\0offset\0");
@@ -33,8 +29,7 @@ impl Attempt {
         if self.now == 0 {
             return last.saturating_add(1);
         }
-        let is_reset = bug::is_on(Bug::StateTimeGoesBack) && is_far_ahead(last, self.now);
-        let time = if is_reset { self.now } else { self.now.max((last | REGION_MASK).saturating_add(1)) };
+        let time = self.now.max((last | REGION_MASK).saturating_add(1));
         (time & !REGION_MASK) | (self.retention.region.unwrap_or(0) & REGION_MASK)
     }
 }
@@ -42,7 +37,7 @@ impl Attempt {
 impl State {
     /// How far the state's time is ahead of a replica's time `now`, which is 0 if unknown.
     pub(super) fn offset_from(&self, now: u64) -> u64 {
-        if now == 0 || !is_far_ahead(self.tick, now) || bug::is_on(Bug::StateTimeGoesBack) {
+        if now == 0 || !is_far_ahead(self.tick, now) {
             return 0;
         }
         let time = now.saturating_add(self.offset());

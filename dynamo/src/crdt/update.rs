@@ -177,14 +177,11 @@ impl State {
         attempt.now += offset;
         let dot = self.begin(attempt);
         self.set_offset(offset, dot);
-        if bug::is_on(Bug::MarksEvictedBeforeSettling) {
-            self.forget_marks(attempt);
-        }
         self.drop_canceled();
         self.drop_idle(dot.writer);
-        let operation = if bug::is_on(Bug::UpdateWithoutId) { OpId::NONE } else { attempt.operation };
+        let operation = attempt.operation;
         let is_new = operation.is_none() || !self.has_operation(operation);
-        let has_notes = (attempt.has_notes || self.has_extended_items()) && !bug::is_on(Bug::RemovalMissesAttempts);
+        let has_notes = attempt.has_notes || self.has_extended_items();
         let is_retry = attempt.is_retry && !operation.is_none() && !bug::is_on(Bug::RetryAsFirstAttempt);
         let was_full = is_retry && !attempt.retention.has_idempotency_key && self.is_full(attempt);
         if is_retry && is_new {
@@ -194,7 +191,7 @@ impl State {
         let notes = if is_retry && has_notes { self.notes(&effects, attempt, dot, is_new) } else { Vec::new() };
         if is_new {
             self.check_kind(update.kind)?;
-            if has_notes && update.kind == Kind::Set && !bug::is_on(Bug::AddInDoubtReplaces) {
+            if has_notes && update.kind == Kind::Set {
                 self.keep_additions(&mut effects, bounds.duplicates);
             }
             let is_pending = is_retry && effects.values().any(|effect| effect.amount.is_some());
@@ -203,7 +200,7 @@ impl State {
             self.change(effects, dot, is_pending.then_some(operation))?;
             // Without a note or a mark, a late attempt would bring back what was removed. A mark cancels all amounts of a
             // retry, so none may be left.
-            if !unnoted.is_empty() && !bug::is_on(Bug::RemovedRetryForgotten) {
+            if !unnoted.is_empty() {
                 unnoted.difference(&self.retries()).for_each(|removed| self.mark(*removed, dot));
             }
             if !is_pending && notes.is_empty() && !operation.is_none() {
@@ -216,10 +213,6 @@ impl State {
         }
         let retained = self.forget(dot, attempt, was_full);
         self.drop_duplicates();
-        if bug::is_on(Bug::ResetsEvicted) {
-            let mut room = 0..bounds.retries;
-            self.entries.retain(|entry| !matches!(entry.item, Item::Reset { .. }) || room.next().is_some());
-        }
         Ok(Applied { is_new, retained })
     }
 
@@ -281,13 +274,12 @@ impl State {
                 Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
                 Item::Member | Item::Register { .. } | Item::Share { .. } | Item::MergedMember | Item::Note(_) => true,
             }));
-            let yields = |entry: &Entry| bug::is_on(Bug::PendingDuplicatesDropEachOther) && entry.dot.writer != me;
-            let pending =
-                (first..).zip(field).filter_map(|(index, entry)| Some((entry.retry()?, yields(entry), index)));
-            let mut pending: Vec<_> = pending.filter(|(operation, ..)| !self.has_mark(*operation)).collect();
+
+            let pending = (first..).zip(field).filter_map(|(index, entry)| Some((entry.retry()?, index)));
+            let mut pending: Vec<_> = pending.filter(|(operation, _)| !self.has_mark(*operation)).collect();
             pending.sort_unstable();
-            pending.dedup_by_key(|(operation, ..)| *operation);
-            pending.into_iter().for_each(|(.., index)| is_kept[index] = true);
+            pending.dedup_by_key(|(operation, _)| *operation);
+            pending.into_iter().for_each(|(_, index)| is_kept[index] = true);
         }
         let mut is_kept = is_kept.into_iter();
         self.entries.retain(|_| is_kept.next() == Some(true));
@@ -366,7 +358,6 @@ impl State {
                 Some(Entry { field: entry.field.clone(), dot, item })
             }
             Item::Reset { .. } if !entry.is_active_reset(field) => Some(entry.clone()),
-            Item::Note(_) if bug::is_on(Bug::RemovedRetryForgotten) => None,
             Item::Note(note) if note.status == Status::Removed || is_overwritten && note.amount.is_none() => {
                 Some(entry.clone())
             }

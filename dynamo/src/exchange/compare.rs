@@ -4,7 +4,6 @@
 use alloc::vec::Vec;
 
 use crate::{
-    bug::{Bug, is_on},
     ident::StoreKey,
     layout::View,
     merkle::{LEAF_KEYS_MAX, UNREADABLE},
@@ -80,13 +79,7 @@ impl Range {
 
 impl Comparison<'_> {
     /// Compares both replicas' answers for a range.
-    pub(super) fn compare(
-        &mut self,
-        view: &View,
-        range: Range,
-        here: TreeAnswer,
-        there: TreeAnswer,
-    ) -> Result<(), NoComparison> {
+    pub(super) fn compare(&mut self, range: Range, here: TreeAnswer, there: TreeAnswer) -> Result<(), NoComparison> {
         match (here, there) {
             (TreeAnswer::Sum(here), TreeAnswer::Sum(there)) if range.ask == TreeQuery::Sum => {
                 if self.descends(here, there) {
@@ -98,25 +91,25 @@ impl Comparison<'_> {
             (TreeAnswer::Children(here), TreeAnswer::Children(there))
                 if range.ask == TreeQuery::Children && here.len() == 256 && there.len() == 256 =>
             {
-                self.children(view, range, &here, &there);
+                self.children(range, &here, &there);
                 Ok(())
             }
             (TreeAnswer::Keys { keys: here, more }, TreeAnswer::Keys { keys: there, more: more_there }) => {
-                self.keys(view, range, &here, &there, more || more_there);
+                self.keys(range, &here, &there, more || more_there);
                 Ok(())
             }
             _ => Err(NoComparison),
         }
     }
 
-    fn children(&mut self, view: &View, range: Range, here: &[TreeSum], there: &[TreeSum]) {
+    fn children(&mut self, range: Range, here: &[TreeSum], there: &[TreeSum]) {
         let streams = range.left_by_stream.is_none() && self.may_mostly_differ(here, there);
         // Sums below a leaf would be computed by reading all its records, so it is listed instead.
-        let listed_max = if is_on(Bug::LeafListedTwice) { KEYS_FEW } else { LEAF_KEYS_MAX.into() };
+        let listed_max = LEAF_KEYS_MAX.into();
         let mut starts = Vec::new();
         let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
         for (path, (here, there)) in parts.zip(here.iter().zip(there)) {
-            if self.descends(*here, *there) && !is_skipped(view, path.prefix) {
+            if self.descends(*here, *there) {
                 if streams {
                     starts.push(path.prefix);
                 } else {
@@ -133,16 +126,16 @@ impl Comparison<'_> {
     /// first page can.
     fn may_mostly_differ(&self, here: &[TreeSum], there: &[TreeSum]) -> bool {
         let occupied = here.iter().zip(there).filter(|(here, there)| here.count > 0 || there.count > 0);
-        let differing = occupied.clone().filter(|(here, there)| differ(**here, **there));
+        let differing = occupied.clone().filter(|(here, there)| here != there);
         let known = differing.clone().map(|(here, there)| here.count.abs_diff(there.count).max(1));
         known.fold(0, u64::saturating_add) > self.stream_threshold && 2 * differing.count() >= occupied.count()
     }
 
     fn descends(&self, here: TreeSum, there: TreeSum) -> bool {
-        differ(here, there) || (self.verifies && here.count > 0)
+        here != there || (self.verifies && here.count > 0)
     }
 
-    fn keys(&mut self, view: &View, range: Range, here: &[(StoreKey, u128)], there: &[(StoreKey, u128)], more: bool) {
+    fn keys(&mut self, range: Range, here: &[(StoreKey, u128)], there: &[(StoreKey, u128)], more: bool) {
         if more && range.path.child(0).is_some() {
             self.ranges.push(Range::children(range.path));
             return;
@@ -168,21 +161,9 @@ impl Comparison<'_> {
             }
         }
         unknown.extend(others.map(|(key, _)| *key));
-        let is_compared = |key: &StoreKey| of_range(key) && !is_skipped(view, key.first_bits());
-        self.differing.extend(changed.into_iter().chain(unknown).filter(is_compared));
-    }
-}
 
-fn differ(here: TreeSum, there: TreeSum) -> bool {
-    if is_on(Bug::CompareCounts) {
-        return here.count != there.count;
+        self.differing.extend(changed.into_iter().chain(unknown).filter(of_range));
     }
-    here != there
-}
-
-/// Whether a failpoint excludes a key from comparison: one sixteenth of each partition.
-fn is_skipped(view: &View, prefix: u64) -> bool {
-    is_on(Bug::SkipTreeBucket) && prefix << view.bits >> 60 == 0xa
 }
 
 #[cfg(test)]
@@ -212,7 +193,7 @@ mod tests {
             streams: &mut Vec::new(),
             stream_threshold: u64::MAX,
         };
-        comparison.compare(&VIEW, Range { path, ask, left_by_stream: None }, here, there)?;
+        comparison.compare(Range { path, ask, left_by_stream: None }, here, there)?;
         Ok((ranges, differing))
     }
 

@@ -13,7 +13,6 @@ use bytes::Bytes;
 
 use super::ExchangeReport;
 use crate::{
-    bug::{Bug, is_on},
     ident::StoreKey,
     layout::{NodeIndex, View},
     peer::{MoveAnswer, MoveQuery, MoveRequest, TreePath},
@@ -178,7 +177,7 @@ impl Stream {
         self.cursor = Some(store_key);
         if self.credit == CREDIT_MAX {
             self.failed_samples = 0;
-        } else if self.credit < 0 && !is_on(Bug::StreamNeverStops) {
+        } else if self.credit < 0 {
             self.skip_child(store_key);
         }
         let (view, kind) = (self.view, MergeKind::Repair);
@@ -186,7 +185,7 @@ impl Stream {
             let operation = WriteOperation::Merge { view, store_key, record, kind };
             round.push((Request::Pull, RoundRequest::LocalWrite { operation }));
         }
-        if let Some(record) = here.filter(|_| !is_on(Bug::ExchangeOnlyPulls)) {
+        if let Some(record) = here {
             let operation = ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, kind } };
             round.push((Request::Push, RoundRequest::Peer { to: self.peer, operation }));
         }
@@ -210,7 +209,7 @@ impl Stream {
     /// Refills the empty pages, even of a replica that had no more records: another owner may be repairing it too.
     fn read(&self, size: RoundSize, round: &mut Vec<(Request, RoundRequest)>) {
         let (view, after) = (self.view, self.cursor);
-        let limit = |page: &Page| if is_on(Bug::StreamBuffersRange) { u32::MAX } else { page.sizer.bytes_max(size) };
+        let limit = |page: &Page| page.sizer.bytes_max(size);
         if self.here.records.is_empty() {
             round.push((Request::ReadHere, RoundRequest::LocalRange { view, after, bytes_max: limit(&self.here) }));
         }

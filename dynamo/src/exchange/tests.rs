@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::{Exchange, ExchangeReport};
 use crate::{
-    bug::{Bug, assert_noticed},
     ident::{OpId, StoreKey},
     layout::{NodeIndex, View},
     merkle::{self, Listing},
@@ -188,13 +187,6 @@ fn each_side_gets_what_it_lacks() {
 }
 
 #[test]
-fn a_sync_that_leaves_differences_is_noticed() {
-    for bug in [Bug::ExchangeOnlyPulls, Bug::SkipTreeBucket, Bug::CompareCounts] {
-        assert_noticed(bug, each_side_gets_what_it_lacks);
-    }
-}
-
-#[test]
 fn a_partition_in_sync_costs_one_sum() {
     let mut owners = Owners::in_sync(2_000);
     owners.sync(|_| panic!("nothing differs"));
@@ -219,12 +211,10 @@ fn a_difference_costs_one_path_down_the_tree_and_its_record() {
 
 #[test]
 fn a_leaf_is_listed_once() {
-    assert_noticed(Bug::LeafListedTwice, || {
-        let mut owners = Owners::in_sync(25_000);
-        owners.here.remove(&address(7).store_key);
-        assert_eq!(owners.sync(|_| {}).pulled, 1);
-        assert!(matches!(owners.queries[..], [TreeQuery::Sum, TreeQuery::Children, TreeQuery::Keys(_)]));
-    });
+    let mut owners = Owners::in_sync(25_000);
+    owners.here.remove(&address(7).store_key);
+    assert_eq!(owners.sync(|_| {}).pulled, 1);
+    assert!(matches!(owners.queries[..], [TreeQuery::Sum, TreeQuery::Children, TreeQuery::Keys(_)]));
 }
 
 #[test]

@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::{Direction, ExchangeReport};
 use crate::{
-    bug::{Bug, is_on},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::ErrorCode,
@@ -131,7 +130,7 @@ impl Transfer {
                         let operation =
                             WriteOperation::Merge { view: self.view, store_key, record, kind: MergeKind::Repair };
                         asks.push(RoundRequest::LocalWrite { operation });
-                    } else if !is_on(Bug::ExchangeOnlyPulls) {
+                    } else {
                         moves.push(Move::Push);
                         let operation =
                             self.operation(store_key, ReplicaAction::Merge { record, kind: MergeKind::Repair });
@@ -198,7 +197,7 @@ impl Transfer {
             match answer {
                 RoundAnswer::Peer(ReplicaReply::Record(record)) => {
                     report.pulled += u64::from(record::digest(&record) != merge.before);
-                    if record == merge.there || is_on(Bug::ExchangeOnlyPulls) {
+                    if record == merge.there {
                         continue;
                     }
                     let operation =

@@ -12,9 +12,7 @@ use super::{
     source::{Fetch, Inclusion, Key, Read, Step},
 };
 use crate::{
-    bug::{self, Bug},
     ident::NodeId,
-    layout::Level,
     operation::{Action, Consistency, ErrorCode, Operation, Outcome, Reply, Sibling},
     tick::Tick,
 };
@@ -46,11 +44,10 @@ const ABSENT: u64 = 0;
 impl Feed {
     /// Completes a [`CallKind::Page`] call; `page` is `None` if the call failed.
     pub fn on_page(&mut self, node: NodeId, id: u64, page: Option<Page>, now: Tick) {
-        let omits_scan = bug::is_on(Bug::FeedScanOmitsLogOwner) && self.sources.keys().next() == Some(&node);
         let Some(source) = self.sources.get_mut(&node) else { return };
         let Some(fetch) = source.fetch.take_if(|fetch| fetch.id == id) else { return };
         // Under another layout, the page's partitions and history would have a different meaning.
-        let is_current = |page: &Page| page.epoch == self.layout.epoch || bug::is_on(Bug::FeedEpochAtPassEnd);
+        let is_current = |page: &Page| page.epoch == self.layout.epoch;
         let Some(page) = page.filter(is_current) else { return source.fail(now) };
         if page.has_lost_key || page.takeovers > self.head.takeovers && !self.is_anchoring {
             return self.reset();
@@ -58,12 +55,7 @@ impl Feed {
         self.head.takeovers = self.head.takeovers.max(page.takeovers);
         let is_scanned = source.fetched.as_ref().is_some_and(|cursor| cursor.scan.is_some());
         let next = match source.fetched.clone() {
-            None => {
-                Cursor { positions: page.end.clone(), scan: self.head.first_scan().filter(|_| !omits_scan), gap: 0 }
-            }
-            Some(cursor) if is_scanned && bug::is_on(Bug::FeedPositionsAfterScan) => {
-                Cursor { scan: page.scan, positions: page.end.clone(), ..cursor }
-            }
+            None => Cursor { positions: page.end.clone(), scan: self.head.first_scan(), gap: 0 },
             Some(cursor) if is_scanned => Cursor { scan: page.scan, ..cursor },
             Some(cursor) => {
                 source.gap_pass = page.gap.map_or(source.gap_pass, |_| self.passes);
@@ -77,9 +69,6 @@ impl Feed {
             }
         };
         let is_end = !is_scanned && next.positions == page.end;
-        if bug::is_on(Bug::FeedCursorBeforeDelivery) {
-            self.output.push_back(Output::Cursor(node, next.clone()));
-        }
         self.has_news |= page.gap.is_some() || !page.entries.is_empty();
         self.has_answer = true;
         source.push(page.entries, is_scanned, next);
@@ -101,10 +90,8 @@ impl Feed {
 
     /// Ends a [`CallKind::Read`] with a reply for each operation; `None` if the whole call failed.
     pub fn on_read(&mut self, node: NodeId, id: u64, replies: Option<Vec<Reply>>, now: Tick) {
-        let mut reads =
-            self.sources.iter_mut().filter(|(at, _)| **at == node || bug::is_on(Bug::FeedReadOmitsLogOwner));
-        let found = reads.find_map(|(at, source)| Some((*at, source.read.take_if(|read| read.id == id)?)));
-        let Some((node, Read { keys, .. })) = found else { return };
+        let read = self.sources.get_mut(&node).and_then(|source| source.read.take_if(|read| read.id == id));
+        let Some(Read { keys, .. }) = read else { return };
         for key in &keys {
             self.busy.remove(&key.name);
         }
@@ -116,14 +103,13 @@ impl Feed {
                 continue;
             }
             let (answered, partition) = (&reply.receipt.answered, self.layout.partition(&key.address.store_key.id()));
-            let inclusion =
-                if index.is_some_and(|index| answered.contains(&index)) || bug::is_on(Bug::FeedReadOmitsLogOwner) {
-                    Inclusion::Included
-                } else if !answered.is_empty() && self.layout.owners(partition).any(|owner| Some(owner) == index) {
-                    Inclusion::Omitted
-                } else {
-                    Inclusion::Impossible
-                };
+            let inclusion = if index.is_some_and(|index| answered.contains(&index)) {
+                Inclusion::Included
+            } else if !answered.is_empty() && self.layout.owners(partition).any(|owner| Some(owner) == index) {
+                Inclusion::Omitted
+            } else {
+                Inclusion::Impossible
+            };
             read.insert(key.name, (inclusion, !siblings(&reply).is_empty()));
             bytes += value_bytes(&reply);
             self.deliver(key, reply);
@@ -162,12 +148,12 @@ impl Feed {
     pub(super) fn begin_reads(&mut self, now: Tick, calls: &mut Vec<Call>) {
         let in_flight = self.sources.values().filter(|source| source.read.is_some()).count();
         let mut room = if self.has_room() { READS_IN_FLIGHT_MAX - in_flight } else { 0 };
-        let consistency = self.consistency();
+        let consistency = Consistency::ATOMIC;
         let mut nodes: Vec<NodeId> = self.sources.keys().copied().collect();
         // In turn, so that no log runs further ahead of the others than the cache reaches.
         let first = nodes.partition_point(|node| Some(*node) <= self.last_reader);
         nodes.rotate_left(first);
-        for (at, &node) in nodes.iter().enumerate() {
+        for node in nodes {
             let Some(source) = self.sources.get_mut(&node) else { continue };
             if room > 0 && source.read.is_none() && source.retry_at <= now {
                 let keys = source.begin_read(node, &self.records, &mut self.busy);
@@ -178,8 +164,6 @@ impl Feed {
                         action: Action::Get { without_values: false },
                     };
                     (self.calls, self.last_reader, room) = (self.calls + 1, Some(node), room - 1);
-                    let node =
-                        if bug::is_on(Bug::FeedReadOmitsLogOwner) { nodes[(at + 1) % nodes.len()] } else { node };
                     calls.push(Call { id: self.calls, node, kind: CallKind::Read(keys.iter().map(get).collect()) });
                     source.read = Some(Read { id: self.calls, keys });
                 }
@@ -187,13 +171,6 @@ impl Feed {
             let cursor = source.advance(self.passes).filter(|_| !self.is_anchoring);
             self.output.extend(cursor.map(|cursor| Output::Cursor(node, cursor)));
         }
-    }
-
-    fn consistency(&self) -> Consistency {
-        let mistakes = [(Bug::FeedDeliversLocalRecord, Level::One), (Bug::FeedReadNotAtomic, Level::Quorum)];
-        let level = mistakes.into_iter().find(|(bug, _)| bug::is_on(*bug)).map(|(_, level)| level);
-        let level = level.filter(|_| !self.layout.is_strong(&self.options.bucket));
-        if level.is_some() { Consistency { level, ..Consistency::default() } } else { Consistency::ATOMIC }
     }
 
     pub(super) fn begin_fetches(&mut self, now: Tick, calls: &mut Vec<Call>) {

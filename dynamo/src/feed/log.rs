@@ -131,10 +131,8 @@ impl Bounds {
 pub fn is_logged(operation: &WriteOperation) -> bool {
     match operation {
         WriteOperation::Move(_) => false,
-        WriteOperation::Merge { view, .. } => {
-            !bug::is_on(if view.lo == view.hi { Bug::FeedSkipsRepairs } else { Bug::FeedSkipsMovedRecords })
-        }
-        WriteOperation::Import { .. }
+        WriteOperation::Merge { .. }
+        | WriteOperation::Import { .. }
         | WriteOperation::Vote { .. }
         | WriteOperation::Mint { .. }
         | WriteOperation::Rebuild { .. }

@@ -49,10 +49,8 @@ impl Feed {
         } else if rule != self.head.rule && self.layout.epoch >= self.head.epoch {
             return self.reset();
         }
-        if !(self.is_passing && bug::is_on(Bug::FeedEpochAtPassEnd)) {
-            let has_none = self.head.epoch == self.layout.epoch || bug::is_on(Bug::FeedIgnoresEarlierOwners);
-            (self.earlier, self.is_passing, self.has_news) = (has_none.then(Vec::new), false, true);
-        }
+        let has_none = self.head.epoch == self.layout.epoch;
+        (self.earlier, self.is_passing, self.has_news) = (has_none.then(Vec::new), false, true);
         self.follow_owners();
     }
 
@@ -67,10 +65,9 @@ impl Feed {
         let followed: BTreeSet<NodeId> = members.map(|member| member.id).filter(|id| owners.contains(id)).collect();
         // A token from a newer layout may name nodes that this one lacks.
         self.sources.retain(|node, _| followed.contains(node) || self.head.epoch > self.layout.epoch);
-        let starts_at_end = self.is_anchoring || bug::is_on(Bug::FeedNewLogStartsAtEnd);
         for node in followed {
             let source = self.sources.entry(node).or_insert_with(|| Source::new(None));
-            if source.fetched.is_none() && !starts_at_end {
+            if source.fetched.is_none() && !self.is_anchoring {
                 *source = Source::new(Some(Cursor { scan: self.head.first_scan(), ..Cursor::default() }));
             }
         }
@@ -199,7 +196,6 @@ impl Feed {
     /// A partition that can't move yet keeps its force-removed owners. Like a read, a pass does without them.
     fn has_majority(&self, set: &Configuration, nodes: &BTreeSet<NodeId>) -> bool {
         let lost = set.owners.iter().filter(|owner| self.force_removed.contains(owner)).count();
-        let lost = if bug::is_on(Bug::FeedAwaitsForceRemoved) { 0 } else { lost };
         let majority = quorum::majority(set.owners.len() - lost, lost).max(1);
         let needed = if bug::is_on(Bug::FeedPassReadsOneOwner) { 1 } else { majority };
         set.owners.iter().filter(|owner| nodes.contains(owner)).count() >= needed

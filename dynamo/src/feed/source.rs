@@ -14,7 +14,6 @@ use super::{
     token::Cursor,
 };
 use crate::{
-    bug::{self, Bug},
     ident::{NodeId, StoreKey},
     operation::Address,
     tick::Tick,
@@ -169,7 +168,7 @@ impl Source {
                 continue;
             } else if records.get(item.record()).is_some_and(|reader| reader != node) {
                 item.state = State::Done;
-            } else if busy.insert(item.name) || bug::is_on(Bug::FeedReadsOverlap) {
+            } else if busy.insert(item.name) {
                 item.state = State::Reading;
                 names.insert(item.name);
                 let address = Address::new(item.entry.bucket.clone(), item.entry.key.clone());

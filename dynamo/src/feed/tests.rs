@@ -211,40 +211,32 @@ impl World {
 
 #[test]
 fn a_backlog_larger_than_the_cache_is_read_once_and_an_idle_feed_rarely_polls() {
-    assert_noticed(Bug::FeedReadsOverlap, || {
-        let mut world = World::new();
-        (1..=255).for_each(|key| world.write(ALL, key, 1));
-        assert!(world.catches_up());
-        assert_eq!((world.mirror.len(), world.reads), (256, 256));
-        let (pages, began) = (world.pages, world.now);
-        assert!(world.catches_up() && world.now.since(began) > 1_000);
-        assert_eq!(world.pages - pages, 3);
-    });
+    let mut world = World::new();
+    (1..=255).for_each(|key| world.write(ALL, key, 1));
+    assert!(world.catches_up());
+    assert_eq!((world.mirror.len(), world.reads), (256, 256));
+    let (pages, began) = (world.pages, world.now);
+    assert!(world.catches_up() && world.now.since(began) > 1_000);
+    assert_eq!(world.pages - pages, 3);
 }
 
 #[test]
 fn a_delivered_state_is_on_a_majority_and_includes_the_logged_record() {
-    for bug in [Bug::FeedDeliversLocalRecord, Bug::FeedReadNotAtomic, Bug::FeedReadOmitsLogOwner] {
-        assert_noticed(bug, || {
-            let mut world = World::new();
-            world.write(&[0], 0, 3);
-            world.assert_mirror(&[(0, 3)], 0);
-            world.nodes[0].is_down = true;
-            world.write(&[2], 0, 2);
-            world.assert_mirror(&[(0, 3)], 0);
-        });
-    }
+    let mut world = World::new();
+    world.write(&[0], 0, 3);
+    world.assert_mirror(&[(0, 3)], 0);
+    world.nodes[0].is_down = true;
+    world.write(&[2], 0, 2);
+    world.assert_mirror(&[(0, 3)], 0);
 }
 
 #[test]
 fn a_token_covers_only_the_events_that_were_taken() {
-    assert_noticed(Bug::FeedCursorBeforeDelivery, || {
-        let mut world = World::new();
-        (1..3).for_each(|key| world.write(ALL, key, 1));
-        world.consume();
-        world.resume();
-        world.assert_mirror(&[(0, 1), (1, 1), (2, 1)], 0);
-    });
+    let mut world = World::new();
+    (1..3).for_each(|key| world.write(ALL, key, 1));
+    world.consume();
+    world.resume();
+    world.assert_mirror(&[(0, 1), (1, 1), (2, 1)], 0);
 }
 
 #[test]
@@ -349,19 +341,15 @@ fn brief_visits_add_up_to_a_reset_when_the_former_owners_have_left() {
 
 #[test]
 fn a_delete_that_was_reaped_before_a_move_comes_from_a_former_owner() {
-    for bug in [Bug::FeedIgnoresEarlierOwners, Bug::FeedEpochAtPassEnd, Bug::FeedNewLogStartsAtEnd] {
-        assert_noticed(bug, || {
-            let mut world = World::new();
-            world.resume();
-            world.feed.next_event();
-            world.step();
-            world.reap(ALL, 0);
-            world.move_to(&[3, 4], &[]);
-            world.write(&[3, 4], 1, 1);
-            world.assert_mirror(&[(1, 1)], 0);
-            assert_eq!(world.feed.token().unwrap().cursors.len(), 2);
-        });
-    }
+    let mut world = World::new();
+    world.resume();
+    world.feed.next_event();
+    world.step();
+    world.reap(ALL, 0);
+    world.move_to(&[3, 4], &[]);
+    world.write(&[3, 4], 1, 1);
+    world.assert_mirror(&[(1, 1)], 0);
+    assert_eq!(world.feed.token().unwrap().cursors.len(), 2);
 }
 
 #[test]
@@ -412,18 +400,14 @@ fn a_takeover_resets_the_feed_once() {
 
 #[test]
 fn an_interrupted_scan_continues_and_misses_no_concurrent_write() {
-    for bug in [Bug::FeedPositionsAfterScan, Bug::FeedScanOmitsLogOwner] {
-        assert_noticed(bug, || {
-            let mut world = World::new();
-            (1..20).for_each(|key| world.write(ALL, key, 1));
-            world.write(&[0], 20, 1);
-            world.restart(Start::Existing);
-            (0..10).for_each(|_| drop(world.consume()));
-            (0..20).for_each(|key| world.reap(ALL, key));
-            world.resume();
-            world.assert_mirror(&[(20, 1)], 1);
-        });
-    }
+    let mut world = World::new();
+    (1..20).for_each(|key| world.write(ALL, key, 1));
+    world.write(&[0], 20, 1);
+    world.restart(Start::Existing);
+    (0..10).for_each(|_| drop(world.consume()));
+    (0..20).for_each(|key| world.reap(ALL, key));
+    world.resume();
+    world.assert_mirror(&[(20, 1)], 1);
 }
 
 #[test]
@@ -476,12 +460,10 @@ fn a_corrupt_record_that_its_owners_remove_one_by_one_leaves_the_mirror() {
 
 #[test]
 fn a_pass_does_not_wait_for_force_removed_nodes_that_are_still_owners() {
-    assert_noticed(Bug::FeedAwaitsForceRemoved, || {
-        let mut world = World::new();
-        world.move_to(&[0, 1, 2], &[1, 2]);
-        world.write(&[0], 0, 2);
-        world.assert_mirror(&[(0, 2)], 1);
-    });
+    let mut world = World::new();
+    world.move_to(&[0, 1, 2], &[1, 2]);
+    world.write(&[0], 0, 2);
+    world.assert_mirror(&[(0, 2)], 1);
 }
 
 #[test]

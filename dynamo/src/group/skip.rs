@@ -5,11 +5,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{
-    bug::{self, Bug},
-    layout::ConflictRule,
-    version::Object,
-};
+use crate::{layout::ConflictRule, version::Object};
 
 /// The maximum number of items that one request skips. The owner reads each record, and must finish well within a
 /// timeout.
@@ -33,9 +29,6 @@ impl Skipped {
             return;
         }
         self.count += u32::from(is_found);
-        if bug::is_on(Bug::SkipComparesCounts) {
-            return;
-        }
         self.checksum = xxh3_64_with_seed(sort_key, self.checksum);
         for version in &object.versions {
             let dot = [version.dot.actor.0, version.dot.seq].map(u64::to_le_bytes);

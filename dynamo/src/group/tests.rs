@@ -76,7 +76,7 @@ fn list(mut query: Query, owners: &[(usize, Vec<Stored>)], is_found: impl Fn(&[u
         let merged = merge.finish();
         let found: Vec<Bytes> =
             merged.items.iter().map(|item| item.sort_key.clone()).filter(|key| is_found(key)).collect();
-        let next = merged.next(found.len());
+        let next = merged.next();
         assert!(found.len() <= query.limit || crate::bug::is_on(Bug::ListPassesCut));
         listed.extend(found);
         let Some(last) = next else { return listed };
@@ -161,15 +161,13 @@ fn a_result_that_not_all_owners_confirm_is_noticed() {
         }
         merge.finish().items[0].result.is_some()
     }
-    assert_noticed(Bug::ListTrustsOneOwner, || {
-        for sender in 0..2 {
-            assert!(keeps_result(&[Some(7), Some(7)], sender));
-            for digests in [[Some(7), Some(8)], [Some(7), None], [None, Some(7)], [Some(7), Some(0)], [Some(0); 2]] {
-                assert!(!keeps_result(&digests, sender), "{digests:?}");
-            }
-            assert!(!keeps_result(&[Some(7), Some(8), Some(7)], sender));
+    for sender in 0..2 {
+        assert!(keeps_result(&[Some(7), Some(7)], sender));
+        for digests in [[Some(7), Some(8)], [Some(7), None], [None, Some(7)], [Some(7), Some(0)], [Some(0); 2]] {
+            assert!(!keeps_result(&digests, sender), "{digests:?}");
         }
-    });
+        assert!(!keeps_result(&[Some(7), Some(8), Some(7)], sender));
+    }
 }
 
 #[test]
@@ -181,29 +179,22 @@ fn a_merge_past_a_cut_list_is_noticed() {
 
 #[test]
 fn a_page_of_deleted_items_that_ends_the_list_is_noticed() {
-    assert_noticed(Bug::EmptyPageEndsList, || {
-        assert_eq!(list(query(2), &[(2, live("abc"))], |key| key == b"c"), ["c"]);
-    });
+    assert_eq!(list(query(2), &[(2, live("abc"))], |key| key == b"c"), ["c"]);
 }
 
 #[test]
 fn records_with_other_names_in_a_list_are_noticed() {
-    assert_noticed(Bug::ListIgnoresNames, || {
-        let others = [("views", Some(&b"anna"[..]), "k"), ("carts", Some(b"ann"), "k"), ("views", None, "ann\0k")];
-        let others =
-            others.map(|(bucket, group, key)| stored_at(&Address::named(bucket, group, key.into()), State::Live));
-        assert_eq!(select(&query(9), &others), OwnerList::default());
-    });
+    let others = [("views", Some(&b"anna"[..]), "k"), ("carts", Some(b"ann"), "k"), ("views", None, "ann\0k")];
+    let others = others.map(|(bucket, group, key)| stored_at(&Address::named(bucket, group, key.into()), State::Live));
+    assert_eq!(select(&query(9), &others), OwnerList::default());
 }
 
 #[test]
 fn counting_an_owner_with_an_unreadable_record_is_noticed() {
-    assert_noticed(Bug::ListCountsUnreadable, || {
-        let (mut records, mut merge) = (live("ab"), Merge::new(&query(9)));
-        *records[0].1.last_mut().unwrap() ^= 1;
-        assert!(!merge.add(select(&query(9), &records)));
-        assert!(merge.finish().items.is_empty());
-    });
+    let (mut records, mut merge) = (live("ab"), Merge::new(&query(9)));
+    *records[0].1.last_mut().unwrap() ^= 1;
+    assert!(!merge.add(select(&query(9), &records)));
+    assert!(merge.finish().items.is_empty());
 }
 
 #[test]
@@ -222,14 +213,12 @@ fn a_list_by_a_minority_of_an_earlier_configuration_is_noticed() {
         assert_eq!(unfenced, fenced);
         fenced
     }
-    assert_noticed(Bug::ListTrustsFormerMinority, || {
-        assert!(may_list(&[&[0, 1, 2], &[0, 1, 3]]) && may_list(&[&[0, 1, 2], &[0, 1, 2, 3, 4]]));
-        assert!(!may_list(&[&[0, 1, 2, 3, 4], &[0, 1, 2]]));
-        // A client accepts a single list if the other of two owners is still receiving the partition.
-        assert!(!may_list(&[&[0, 1, 2], &[1, 3]]));
-        // Nodes 3 and 4 may have acknowledged a write after the first configuration was retired.
-        assert!(!may_list(&[&[0, 1, 2], &[0, 3, 4], &[0, 1, 3]]));
-    });
+    assert!(may_list(&[&[0, 1, 2], &[0, 1, 3]]) && may_list(&[&[0, 1, 2], &[0, 1, 2, 3, 4]]));
+    assert!(!may_list(&[&[0, 1, 2, 3, 4], &[0, 1, 2]]));
+    // A client accepts a single list if the other of two owners is still receiving the partition.
+    assert!(!may_list(&[&[0, 1, 2], &[1, 3]]));
+    // Nodes 3 and 4 may have acknowledged a write after the first configuration was retired.
+    assert!(!may_list(&[&[0, 1, 2], &[0, 3, 4], &[0, 1, 3]]));
 }
 
 #[test]
@@ -244,36 +233,32 @@ fn items_that_share_a_short_id_are_noticed() {
 
 #[test]
 fn items_without_the_properties_of_their_bucket_are_noticed() {
-    assert_noticed(Bug::ItemsHaveOwnProperties, || {
-        let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
-        let layout = Layout { buckets: [("views".into(), strong.clone())].into(), ..Layout::round_robin(3, 0, 3) };
-        assert!(layout.is_strong("views+") && layout.bucket("views+") == strong);
-        assert_eq!(query(1).any_address().bucket_name(), b"views");
-    });
+    let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+    let layout = Layout { buckets: [("views".into(), strong.clone())].into(), ..Layout::round_robin(3, 0, 3) };
+    assert!(layout.is_strong("views+") && layout.bucket("views+") == strong);
+    assert_eq!(query(1).any_address().bucket_name(), b"views");
 }
 
 #[test]
 fn every_listed_member_is_a_candidate_once_although_owners_have_different_scores() {
-    assert_noticed(Bug::MemberTakesTwoPlaces, || {
-        let at = |(score, member): (i64, &str)| Position::new(score, member.as_bytes()).encode();
-        let query = Query { by_score: true, ..query(3) };
-        let mut merge = Merge::new(&query);
-        for list in [[(9, "a"), (7, "b"), (5, "c")], [(8, "a"), (7, "d"), (4, "c")]] {
-            merge.add(OwnerList { items: list.map(at).map(Item::new).into(), is_cut: true, ..OwnerList::default() });
-        }
-        let merged = merge.finish();
-        let members: Vec<_> = merged.items.iter().map(|item| Position::decode(&item.sort_key).member).collect();
-        assert_eq!((members.concat(), merged.next(4)), (b"abdc".to_vec(), Some(at((5, "c")))));
+    let at = |(score, member): (i64, &str)| Position::new(score, member.as_bytes()).encode();
+    let query = Query { by_score: true, ..query(3) };
+    let mut merge = Merge::new(&query);
+    for list in [[(9, "a"), (7, "b"), (5, "c")], [(8, "a"), (7, "d"), (4, "c")]] {
+        merge.add(OwnerList { items: list.map(at).map(Item::new).into(), is_cut: true, ..OwnerList::default() });
+    }
+    let merged = merge.finish();
+    let members: Vec<_> = merged.items.iter().map(|item| Position::decode(&item.sort_key).member).collect();
+    assert_eq!((members.concat(), merged.next()), (b"abdc".to_vec(), Some(at((5, "c")))));
 
-        // b and d have traded places, and each was read while it was high.
-        let mut page = TopPage::new(&query);
-        page.expect(merged.unanimous.clone());
-        members.into_iter().zip([9, 7, 7, 5]).for_each(|(member, score)| page.add(member, score));
-        assert!(page.has_displaced(&page.up_to(None)[..3]));
-        assert_eq!(page.with_expected(3), [(9, "a"), (7, "b"), (5, "c")].map(at));
-        page.add(b"b", 0);
-        assert!(!page.has_displaced(&page.up_to(None)[..3]));
-    });
+    // b and d have traded places, and each was read while it was high.
+    let mut page = TopPage::new(&query);
+    page.expect(merged.unanimous.clone());
+    members.into_iter().zip([9, 7, 7, 5]).for_each(|(member, score)| page.add(member, score));
+    assert!(page.has_displaced(&page.up_to(None)[..3]));
+    assert_eq!(page.with_expected(3), [(9, "a"), (7, "b"), (5, "c")].map(at));
+    page.add(b"b", 0);
+    assert!(!page.has_displaced(&page.up_to(None)[..3]));
 }
 
 #[test]
@@ -293,11 +278,9 @@ fn skipped_items_count_only_if_all_owners_have_the_same_ones() {
         }
         merge.finish().skipped.map(|skipped| skipped.count)
     }
-    assert_noticed(Bug::SkipComparesCounts, || {
-        assert_eq!(agreed(&[Some("abd"), Some("abd")]), Some(3));
-        assert_eq!(agreed(&[Some("abd"), Some("acd"), Some("acd")]), None);
-        assert_eq!(agreed(&[None, Some("abd")]), None, "an older node does not skip");
-    });
+    assert_eq!(agreed(&[Some("abd"), Some("abd")]), Some(3));
+    assert_eq!(agreed(&[Some("abd"), Some("acd"), Some("acd")]), None);
+    assert_eq!(agreed(&[None, Some("abd")]), None, "an older node does not skip");
 }
 
 #[test]
@@ -312,7 +295,7 @@ fn an_item_that_no_listed_owner_has_a_value_of_is_read_unless_they_agree_on_its_
             merge.add(list);
         }
         let merged = merge.finish();
-        assert_eq!(merged.next(0), Some("b".into()));
+        assert_eq!(merged.next(), Some("b".into()));
         merged.items.into_iter().map(|item| item.sort_key).collect::<Vec<_>>()
     };
     assert_eq!(candidates([[1, 2], [2, 0]]), ["a"]);

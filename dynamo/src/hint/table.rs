@@ -140,8 +140,8 @@ impl<R: HintRows> Work<'_, R> {
         self.detect_lost_state(stored.as_ref(), &incoming)?;
         let before = stored.as_ref().map(|stored| (stored.bytes.len(), stored.record.digest));
         let mut object = match stored {
-            Some(stored) if !bug::is_on(Bug::ReplaceHint) => stored.record.object,
-            Some(_) | None => Object::new(),
+            Some(stored) => stored.record.object,
+            None => Object::new(),
         };
         object.merge(&incoming);
         let encoded = record::encode(&address, &object);
@@ -165,7 +165,7 @@ impl<R: HintRows> Work<'_, R> {
             hints.push(stored);
         }
         let stored = match combine(&self.key.store_key, hints) {
-            Ok(stored) => stored.filter(|_| !bug::is_on(Bug::FallbackForgetsItsHints)),
+            Ok(stored) => stored,
             Err(failure) => return Ok(ReplicaReply::Failed(failure)),
         };
         let partition = self.partition();
@@ -198,9 +198,7 @@ impl<R: HintRows> Work<'_, R> {
         self.count_out(self.key, stored.bytes.len());
         // The deleted hint may have dots of the current actor. If the actor continued to count, its next dot of this
         // key would cover those too, without their versions, and delete them wherever they were delivered.
-        if !bug::is_on(Bug::FallbackKeepsActor) {
-            self.table.actors.retire(self.partition());
-        }
+        self.table.actors.retire(self.partition());
         Ok(ReplicaReply::Stored)
     }
 

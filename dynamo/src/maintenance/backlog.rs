@@ -7,7 +7,6 @@ use alloc::{
 
 use super::MaintenanceConfig;
 use crate::{
-    bug::{Bug, is_on},
     handoff::HandoffReport,
     ident::{NodeId, StoreKey},
     round::{HintTarget, TaskResult},
@@ -193,9 +192,6 @@ impl Backlog {
         report: HandoffReport,
         config: &MaintenanceConfig,
     ) {
-        if is_on(Bug::HandoffGivesUp) && end == TaskResult::Failed {
-            return;
-        }
         if end == TaskResult::Failed {
             // The node has a delay already; the next search for hints lists it again.
             self.targets.remove(&target);

@@ -7,7 +7,6 @@ use core::mem;
 
 use super::{RateLimiter, WORK_PER_SECOND_MIN};
 use crate::{
-    bug::{Bug, is_on},
     round::{Cost, RoundAnswer, RoundRequest, RoundSize},
     tick::Tick,
 };
@@ -120,7 +119,6 @@ impl TaskPace {
 
     pub(super) fn apply(&mut self, now: Tick, backpressure: Backpressure) {
         match backpressure {
-            Backpressure::Pause(_) if is_on(Bug::ReceiverIgnoresBackpressure) => {}
             Backpressure::Pause(pause_ms) => self.round.resume_at = self.round.resume_at.max(now.after(pause_ms)),
             Backpressure::Unknown => self.round.has_legacy_peer = true,
         }
@@ -135,7 +133,6 @@ mod tests {
 
     use super::{Backpressure, Cost, PAUSE_MAX_MS, Pacer, RoundAnswer, RoundRequest, RoundSize, Tick};
     use crate::{
-        bug::{Bug, assert_noticed},
         ident::StoreKey,
         layout::{NodeIndex, View},
         peer::{MoveAnswer, MoveQuery, MoveRequest},
@@ -161,9 +158,7 @@ mod tests {
     #[test]
     fn an_idle_receiver_yields_to_a_busy_source() {
         assert_eq!(fetch(Backpressure::Pause(0).encode()).1, RoundSize::MAX);
-        assert_noticed(Bug::ReceiverIgnoresBackpressure, || {
-            assert_eq!(fetch(Backpressure::Pause(9).encode()), (6_400, RoundSize::MIN));
-        });
+        assert_eq!(fetch(Backpressure::Pause(9).encode()), (6_400, RoundSize::MIN));
         assert_eq!(Backpressure::decode(u32::MAX), Backpressure::Pause(PAUSE_MAX_MS));
     }
 

@@ -5,12 +5,7 @@
 
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::{
-    bug::{Bug, is_on},
-    round::Cost,
-    settings::Settings,
-    tick::Tick,
-};
+use crate::{round::Cost, settings::Settings, tick::Tick};
 
 /// The cluster setting with the ceiling, in bytes per second and node.
 pub const SETTING_MAX_RATE: &str = "repair.max_rate";
@@ -89,8 +84,8 @@ impl RateLimiter {
             return 0;
         }
         let now_us = now.0 * 1_000;
-        let debt_max_us = if is_on(Bug::RateLimitPerReceiver) { 0 } else { DEBT_MAX_MS * 1_000 };
-        let add = |paid_at_us: u64| paid_at_us.clamp(now_us, now_us + debt_max_us) + cost_us;
+
+        let add = |paid_at_us: u64| paid_at_us.clamp(now_us, now_us + DEBT_MAX_MS * 1_000) + cost_us;
         let (Ok(before) | Err(before)) = self.paid_at_us.fetch_update(Relaxed, Relaxed, |before| Some(add(before)));
         add(before) - now_us
     }
@@ -103,7 +98,6 @@ fn pause_ms(debt_us: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{BURST_MS, Cost, DEBT_MAX_MS, RateLimiter, Tick};
-    use crate::bug::{Bug, assert_noticed};
 
     const ROUND: Cost = Cost { work: 2_000, bytes: 1_000 };
 
@@ -135,10 +129,8 @@ mod tests {
 
     #[test]
     fn many_receivers_share_one_limit_equally() {
-        assert_noticed(Bug::RateLimitPerReceiver, || {
-            let rounds = rounds::<50>(&limiter(Some(100_000), None));
-            assert!(rounds.iter().all(|rounds| (10..=12).contains(rounds)), "{rounds:?}");
-        });
+        let rounds = rounds::<50>(&limiter(Some(100_000), None));
+        assert!(rounds.iter().all(|rounds| (10..=12).contains(rounds)), "{rounds:?}");
     }
 
     #[test]

@@ -8,13 +8,7 @@ use alloc::{
 
 use super::MaintenanceConfig;
 use crate::{
-    bug::{self, Bug},
-    ident::NodeId,
-    layout::NodeIndex,
-    local_partitions::LocalPartitions,
-    random::Random,
-    round::TaskResult,
-    tick::Tick,
+    ident::NodeId, layout::NodeIndex, local_partitions::LocalPartitions, random::Random, round::TaskResult, tick::Tick,
 };
 
 #[derive(Debug)]
@@ -215,7 +209,7 @@ impl SyncPeers {
         if let Some(began) = self.busy.remove(&partition).filter(|_| end != TaskResult::Failed)
             && let Some(peer) = self.nodes.get_mut(&node)
         {
-            peer.synced.insert(partition, if bug::is_on(Bug::OldSyncCounts) { now } else { began });
+            peer.synced.insert(partition, began);
         }
         self.note(now, node, end);
     }

@@ -4,7 +4,6 @@ use std::{sync::Arc, vec, vec::Vec};
 
 use super::{Effect, Input, MaintenanceConfig, MaintenanceScheduler, SyncPeers, TaskState};
 use crate::{
-    bug::{Bug, assert_noticed},
     ident::{NodeId, StoreKey},
     layout::{Layout, MemberState, NodeIndex, View, round_robin::one_partition, spans::Span},
     local_partitions::LocalPartitions,
@@ -82,13 +81,6 @@ fn an_owner_that_was_complete_before_a_majority_was_force_removed_becomes_comple
     }
 }
 
-#[test]
-fn owners_that_count_although_they_lack_what_others_had_are_noticed() {
-    assert_noticed(Bug::KeptCountsAlone, an_owner_from_before_that_will_answer_alone_becomes_complete_first);
-    let rule = an_owner_that_was_complete_before_a_majority_was_force_removed_becomes_complete_again;
-    assert_noticed(Bug::FullBeforeLoss, rule);
-}
-
 /// A force-removed node that returns must not send its data to the new owners. It may hold a value that was deleted in
 /// the meantime, and whose tombstone was reaped.
 #[test]
@@ -117,11 +109,6 @@ fn a_force_removed_node_hands_nothing_over_when_it_is_gone_either() {
         assert_eq!(next_step(&holding(false), 0), RebalanceStep::Nothing);
         assert!(holding(true).is_force_removed(), "no peer would take its hints");
     }
-}
-
-#[test]
-fn a_force_removed_node_that_hands_over_is_noticed() {
-    assert_noticed(Bug::ForceRemovedHandsOver, a_force_removed_node_hands_nothing_over_when_it_is_gone_either);
 }
 
 /// A new node may get the index of one that was down when it was force-removed. It must not count as down too, or its
@@ -165,16 +152,14 @@ fn a_rebuild_reads_no_owner_until_the_lease_of_a_write_in_flight_has_ended() {
 
 #[test]
 fn only_a_sync_that_began_after_an_absence_ends_it() {
-    assert_noticed(Bug::OldSyncCounts, || {
-        let ring = ring_of([one_partition(1, None, &[0, 1], &[], Span { since: 1, oldest: 1 })]);
-        let (me, peer, rows) = (Some(NodeIndex(0)), NodeIndex(1), vec![PartitionStatus::new(view(1, 1))]);
-        let holdings = LocalPartitions::new(me, Arc::clone(&ring), rows.clone());
-        let mut peers = SyncPeers::new(&MaintenanceConfig::new(me, ring, rows, 7), &holdings, Tick(0));
-        peers.request_all();
-        for (began, missing) in [(Tick(10), Some(1)), (Tick(30), None)] {
-            assert_eq!(peers.take_request(began), Some((0, peer)));
-            peers.exchange_ended(began.after(15), 0, peer, TaskResult::Complete);
-            assert_eq!(peers.catch_up(began.after(15), peer, Tick(20)), missing);
-        }
-    });
+    let ring = ring_of([one_partition(1, None, &[0, 1], &[], Span { since: 1, oldest: 1 })]);
+    let (me, peer, rows) = (Some(NodeIndex(0)), NodeIndex(1), vec![PartitionStatus::new(view(1, 1))]);
+    let holdings = LocalPartitions::new(me, Arc::clone(&ring), rows.clone());
+    let mut peers = SyncPeers::new(&MaintenanceConfig::new(me, ring, rows, 7), &holdings, Tick(0));
+    peers.request_all();
+    for (began, missing) in [(Tick(10), Some(1)), (Tick(30), None)] {
+        assert_eq!(peers.take_request(began), Some((0, peer)));
+        peers.exchange_ended(began.after(15), 0, peer, TaskResult::Complete);
+        assert_eq!(peers.catch_up(began.after(15), peer, Tick(20)), missing);
+    }
 }

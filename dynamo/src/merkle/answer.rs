@@ -4,7 +4,6 @@ use alloc::{vec, vec::Vec};
 
 use super::{FANOUT, MerkleTree, term};
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     operation::{ErrorCode, Failure},
     peer::{TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
@@ -13,9 +12,6 @@ use crate::{
 
 /// The maximum number of keys in one answer: what one chunk of a scan reads.
 pub const KEYS_MAX: u32 = 1_000;
-
-/// The range that [`Bug::SkipTreeBucket`] omits.
-const SKIPPED: usize = 0x5a;
 
 /// The placeholder digest of an unreadable record. The record must be listed: otherwise a peer that compares the
 /// listings would treat it as absent, and conclude that it has all of this replica's data.
@@ -63,7 +59,7 @@ pub fn answer_of(path: &TreePath, ask: TreeQuery, mut listing: Listing) -> TreeA
             for (key, digest) in &listing.keys {
                 add(&mut parts[usize::from(path.part_of(key.first_bits()))], key, *digest);
             }
-            TreeAnswer::Children(skipping(parts))
+            TreeAnswer::Children(parts)
         }
         TreeQuery::Keys(most) => {
             let most = most.min(KEYS_MAX) as usize;
@@ -80,15 +76,8 @@ impl MerkleTree {
     pub fn answer(&self, path: &TreePath, ask: TreeQuery) -> Option<TreeAnswer> {
         match ask {
             TreeQuery::Sum => self.sum(path).map(TreeAnswer::Sum),
-            TreeQuery::Children => self.node(path).map(|node| TreeAnswer::Children(skipping(node.slots()))),
+            TreeQuery::Children => self.node(path).map(|node| TreeAnswer::Children(node.slots())),
             TreeQuery::Keys(_) => None,
         }
     }
-}
-
-fn skipping(mut parts: Vec<TreeSum>) -> Vec<TreeSum> {
-    if bug::is_on(Bug::SkipTreeBucket) {
-        parts[SKIPPED] = TreeSum::default();
-    }
-    parts
 }

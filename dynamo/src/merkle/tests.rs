@@ -10,7 +10,6 @@ use super::{
     check, term,
 };
 use crate::{
-    bug::{Bug, assert_noticed},
     ident::StoreKey,
     layout::View,
     operation::ErrorCode,
@@ -309,15 +308,13 @@ fn only_questions_into_the_partition_under_its_view_are_answered() {
 
 #[test]
 fn a_tree_adds_up_ranges_between_its_levels() {
-    assert_noticed(Bug::UnalignedSumOmitsRange, || {
-        let (mut tree, mut random) = (MerkleTree::new(0, 0), Random::new(1));
-        let keys: Vec<StoreKey> = (0..2_000).map(|_| StoreKey::of(b"b", &random.bytes(8))).collect();
-        keys.iter().for_each(|key| tree.apply(&Change::of(key, None, Some(1)), 1, &mut |_| ()));
-        for range in (0..=8).map(|bits| TreePath::around(&keys[0], bits)) {
-            let terms = keys.iter().filter(|key| range.contains(key)).map(|key| term(key, 1));
-            let sum = TreeSum { count: terms.clone().count() as u64, sum: terms.fold(0, u64::wrapping_add) };
-            assert_eq!(tree.answer(&range, TreeQuery::Sum), Some(TreeAnswer::Sum(sum)));
-        }
-        assert_eq!(tree.answer(&TreePath::around(&keys[0], 9), TreeQuery::Sum), None);
-    });
+    let (mut tree, mut random) = (MerkleTree::new(0, 0), Random::new(1));
+    let keys: Vec<StoreKey> = (0..2_000).map(|_| StoreKey::of(b"b", &random.bytes(8))).collect();
+    keys.iter().for_each(|key| tree.apply(&Change::of(key, None, Some(1)), 1, &mut |_| ()));
+    for range in (0..=8).map(|bits| TreePath::around(&keys[0], bits)) {
+        let terms = keys.iter().filter(|key| range.contains(key)).map(|key| term(key, 1));
+        let sum = TreeSum { count: terms.clone().count() as u64, sum: terms.fold(0, u64::wrapping_add) };
+        assert_eq!(tree.answer(&range, TreeQuery::Sum), Some(TreeAnswer::Sum(sum)));
+    }
+    assert_eq!(tree.answer(&TreePath::around(&keys[0], 9), TreeQuery::Sum), None);
 }

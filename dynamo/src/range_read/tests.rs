@@ -8,7 +8,6 @@ use proptest::{collection::vec, prelude::*, sample::subsequence};
 
 use super::{Cause, RangeRead, Required};
 use crate::{
-    bug::{Bug, assert_noticed},
     layout::{
         Layout, NodeIndex, View,
         spans::{CONFIGURATIONS_MAX, Span, Spans},
@@ -141,10 +140,8 @@ fn repeated_answers_and_those_of_other_nodes_do_not_count() {
 
 #[test]
 fn force_removed_owners_do_not_count_and_lower_the_quorum_only_as_far_as_they_must() {
-    assert_noticed(Bug::RangeReadCountsForceRemoved, || {
-        for (owners, removed, asked) in [(3, 1, 1..3), (3, 2, 2..3), (5, 2, 2..5), (5, 1, 1..4), (3, 3, 0..2)] {
-            let mut read = RangeRead::new(0..owners, Required::Majority, |_| ()).without(|owner| *owner < removed);
-            assert!(from_fn(|| read.next_needed()).eq(asked) && read.can_complete(), "{removed} of {owners}");
-        }
-    });
+    for (owners, removed, asked) in [(3, 1, 1..3), (3, 2, 2..3), (5, 2, 2..5), (5, 1, 1..4), (3, 3, 0..2)] {
+        let mut read = RangeRead::new(0..owners, Required::Majority, |_| ()).without(|owner| *owner < removed);
+        assert!(from_fn(|| read.next_needed()).eq(asked) && read.can_complete(), "{removed} of {owners}");
+    }
 }

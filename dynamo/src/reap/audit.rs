@@ -19,7 +19,6 @@ use super::{
     participants, unavailable,
 };
 use crate::{
-    bug::{self, Bug},
     custody::Custody,
     departures::{Departure, Departures},
     ident::NodeId,
@@ -336,8 +335,8 @@ impl Audit {
     fn block(&mut self) {
         let failed = self.failures.keys().filter(|node| !self.absent.contains_key(node));
         let mut absent: BTreeMap<_, _> = failed.map(|node| (*node, self.clearance(*node).strays)).collect();
-        let is_ignored = self.phase != Phase::Open && bug::is_on(Bug::DropoutCountsAsPresent);
-        if absent.values().any(Option::is_some) && !is_ignored {
+
+        if absent.values().any(Option::is_some) {
             self.clearances.add_custody(&self.ring, self.custody, &mut absent);
         }
         for (node, held) in absent {
@@ -369,7 +368,7 @@ impl Audit {
                 asks.push(Ask::Regions(RegionAsk::Barrier { salt: self.plan.salt }));
             }
             // Under a layout that no present node knows, an absent one may have taken writes for any partition.
-            if self.phase == Phase::Fence && !self.absent.is_empty() && !bug::is_on(Bug::LeaderBehindAcceptors) {
+            if self.phase == Phase::Fence && !self.absent.is_empty() {
                 asks.push(Ask::Acceptors);
             }
         }
@@ -405,7 +404,7 @@ impl Audit {
             (Phase::Drain, Some(number)) => Step::DrainTo { number },
             (Phase::Fence, None) => Step::Fence { marks: Arc::new(self.marks.clone()) },
             (Phase::Fence, Some(_)) => {
-                let number = |node| if bug::is_on(Bug::ClearedWithoutNumber) { 0 } else { self.clearance(node).number };
+                let number = |node| self.clearance(node).number;
                 let nodes = participants(self.ring.newest(), &self.departures).map(|(node, _)| node);
                 let absent = nodes.filter(|node| !self.present.contains_key(node));
                 Step::FenceExcept { absent: Arc::new(absent.map(|node| (node, number(node))).collect()) }
@@ -436,10 +435,7 @@ impl Task for Audit {
         for (node, answer) in mem::take(&mut self.pending).into_iter().zip(answers) {
             let Err(failure) = self.take(node, answer) else { continue };
             self.present.remove(&node);
-            match self.phase == Phase::Open && bug::is_on(Bug::ReapWithOwnerAway) {
-                true => drop(self.marks.insert(self.id(node), Mark::default())),
-                false => drop(self.failures.insert(node, failure)),
-            }
+            self.failures.insert(node, failure);
         }
         if !self.tolerates_failures() {
             // Every node was asked, so lock-outs can proceed although the audit can't.

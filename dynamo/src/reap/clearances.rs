@@ -82,7 +82,7 @@ impl Clearances {
         held: &BTreeMap<NodeIndex, Held>,
     ) -> Self {
         let strays = |node: NodeIndex, held: &BTreeSet<u32>| -> BTreeSet<u32> {
-            let is_stray = |at: &u32| !custody.includes(layout, *at, node) && !bug::is_on(Bug::ClearedWithStrays);
+            let is_stray = |at: &u32| !custody.includes(layout, *at, node);
             held.iter().copied().filter(is_stray).collect()
         };
         let mut room = STRAYS_MAX;
@@ -149,7 +149,7 @@ impl Clearances {
     /// A node's clearance, in the indexes and partitions of the newest layout.
     pub(super) fn get(&self, term: u64, ring: &Ring, node: NodeIndex) -> Option<Clearance> {
         let newest = ring.newest();
-        let layout = ring.layout(self.epoch).or(bug::is_on(Bug::LeaderBehindClearance).then_some(newest))?;
+        let layout = ring.layout(self.epoch)?;
         let id = newest.member(node)?.id;
         let member = layout.member(node).filter(|member| member.id == id && term == self.term)?;
         let common = Clearance { number: self.number, epoch: self.epoch, strays: Some(BTreeSet::new()) };
@@ -162,7 +162,7 @@ impl Clearances {
 
     /// Adds to the strays of these nodes what has been in their custody since they were cleared.
     pub(super) fn add_custody(&self, ring: &Ring, custody: Custody, nodes: &mut BTreeMap<NodeIndex, Held>) {
-        let since = if bug::is_on(Bug::FormerCustodianIgnored) { ring.epoch() } else { self.epoch.min(ring.epoch()) };
+        let since = self.epoch.min(ring.epoch());
         // Of the layouts before the table, only those matter in which such a node is an owner, as every custodian is.
         let earlier = self.exceptions.iter().filter(|(node, _)| nodes.get(node).is_some_and(Option::is_some));
         let is_needed = |layout: &&Arc<Layout>| {

@@ -163,7 +163,7 @@ impl Filter {
         let (is_selected, bytes) = match self.purpose {
             Purpose::Remove => {
                 let is_fence_near = object.write_fence() <= self.horizon.expired.saturating_add(FENCE_AHEAD_MAX);
-                let is_due = is_covered || !has_delete(&object) || bug::is_on(Bug::PressureReapsDeletes);
+                let is_due = is_covered || !has_delete(&object);
                 (object.is_settled() && is_fence_near && is_due, bytes.len() as u64)
             }
             // The copies of a register are compared by ballot, so one that was stripped locally would never converge.
@@ -176,10 +176,8 @@ impl Filter {
         };
         let demotion = self.demotion(bucket, &object);
         let digest = if demotion == Demotion::Due { !digest } else { digest };
-        let needs_votes = self.rule(bucket) == Some(ConflictRule::Strong)
-            && object.was_proposed()
-            && !object.versions.is_empty()
-            && !bug::is_on(Bug::ReapWithoutVotes);
+        let needs_votes =
+            self.rule(bucket) == Some(ConflictRule::Strong) && object.was_proposed() && !object.versions.is_empty();
         is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false, demotion, needs_votes })
     }
 
@@ -206,7 +204,7 @@ impl Filter {
     }
 
     fn demotion(&self, bucket: &[u8], object: &Object) -> Demotion {
-        if self.rule(bucket) != Some(ConflictRule::LastWriterWins) || bug::is_on(Bug::ClockBelowReaped) {
+        if self.rule(bucket) != Some(ConflictRule::LastWriterWins) {
             Demotion::Unneeded
         } else if object.needs_demotion() {
             Demotion::Due

@@ -131,7 +131,7 @@ impl Participant {
     /// Continues with the mark that the node's stored settings reserve.
     #[must_use]
     pub fn resume(mut self, settings: &Settings) -> Self {
-        let stored = settings.get(SETTING_MARK).filter(|_| !bug::is_on(Bug::MarkNotStored));
+        let stored = settings.get(SETTING_MARK);
         self.mark.count = stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
         self
     }
@@ -162,7 +162,7 @@ impl Participant {
             Some((_, epoch)) if sender_epoch < *epoch => false,
             Some((lowest, _)) if lowest.count >= NUMBER_MIN => mark.count >= lowest.count,
             Some((lowest, _)) => mark >= *lowest,
-            None => sender_epoch > audit_fence.epoch || bug::is_on(Bug::RemovedNodeHeard),
+            None => sender_epoch > audit_fence.epoch,
         }
     }
 
@@ -201,14 +201,11 @@ impl Participant {
     /// Starts the step of a [`super::Request::Start`].
     pub fn start(&mut self, ticket: Ticket, step: Step, node: &NodeState<'_>) -> Result<Job, Failure> {
         let phase = Phase::of(&step);
-        if bug::is_on(Bug::AuditSurvivesRestart) && self.run.is_none() {
-            self.run = Some(Run::new(ticket, node.layout.epoch, phase));
-        }
         let run = self.run.as_mut().filter(|run| run.ticket == ticket).ok_or_else(unknown)?;
         check_epoch(run.epoch, node.layout)?;
         let is_idle = run.status.as_ref().is_ok_and(|status| *status != Reply::Working);
         let has_nothing = (run.phase, phase) == (Phase::Sweep, Phase::Release) && run.swept.is_empty();
-        let is_next = run.phase.following() == Some(phase) || has_nothing || bug::is_on(Bug::AuditSurvivesRestart);
+        let is_next = run.phase.following() == Some(phase) || has_nothing;
         if !is_idle || !is_next {
             return Err(unavailable("the audit step is out of order; nothing was done"));
         }
@@ -221,15 +218,15 @@ impl Participant {
                 run.notes = former_partitions(node, salt)?;
                 run.note_hints()
             }
-            Step::Drain => run.drain(None, &mut self.mark),
-            Step::DrainTo { number } => run.drain(Some(number), &mut self.mark),
+            Step::Drain => run.drain(None),
+            Step::DrainTo { number } => run.drain(Some(number)),
             Step::Fence { marks } => run.raise_audit_fence(
                 marks.iter().map(|(id, mark)| (*id, (*mark, 0))).collect(),
                 &mut self.audit_fence,
                 node,
             )?,
             Step::FenceExcept { absent } => {
-                let previous = self.audit_fence.as_ref().filter(|_| !bug::is_on(Bug::FenceLowered));
+                let previous = self.audit_fence.as_ref();
                 let lowest = participants(node.layout, &run.departures).map(|(index, id)| {
                     let Some(cleared) = absent.get(&index) else { return (id, (self.mark, 0)) };
                     let unlisted = (Mark::default(), previous.map_or(0, |audit_fence| audit_fence.epoch + 1));
@@ -257,7 +254,7 @@ impl Participant {
         let Some(run) = self.run.as_mut().filter(|run| run.ticket == ticket) else { return };
         run.status = result.and_then(|result| match (run.phase, result) {
             (Phase::Drain, _) | (_, JobResult::Drained) => {
-                self.mark.count = run.number.unwrap_or(self.mark.count + u64::from(!bug::is_on(Bug::MarkBeforeDrain)));
+                self.mark.count = run.number.unwrap_or(self.mark.count + 1);
                 Ok(Reply::Drained(self.mark))
             }
             (_, JobResult::Released(tally)) => Ok(Reply::Counted(tally)),
@@ -303,11 +300,8 @@ impl Run {
         Job::NoteHints(if is_ordered { Notes::ordered(self.notes.salt) } else { Notes::new(self.notes.salt) })
     }
 
-    fn drain(&mut self, number: Option<u64>, mark: &mut Mark) -> Job {
+    fn drain(&mut self, number: Option<u64>) -> Job {
         self.number = number;
-        if bug::is_on(Bug::MarkBeforeDrain) {
-            mark.count = number.unwrap_or(mark.count + 1);
-        }
         match bug::is_on(Bug::AuditWithoutDrain) {
             true => Job::Release(Release::new(Swept::default(), Arc::default())),
             false => Job::Drain,
@@ -324,10 +318,6 @@ impl Run {
             return Err(unavailable("the audit omits a node that may have data; nothing was done"));
         }
         *audit_fence = (!bug::is_on(Bug::AuditWithoutFence)).then_some(AuditFence { epoch: self.epoch, lowest });
-        if bug::is_on(Bug::OnlyPresentHintsNoted) {
-            self.notes.words.clear();
-            return Ok(self.note_hints());
-        }
         Ok(Job::Flush)
     }
 }
@@ -344,13 +334,7 @@ impl Phase {
     }
 
     pub(super) fn following(self) -> Option<Self> {
-        let order: &[Self] = if bug::is_on(Bug::ConfirmAfterFence) {
-            &[Self::Open, Self::Begin, Self::Drain, Self::Fence, Self::Sweep, Self::Release]
-        } else if bug::is_on(Bug::ReapByTimer) || bug::is_on(Bug::ReapWhenOwnersAgree) {
-            &[Self::Open, Self::Sweep, Self::Release]
-        } else {
-            &[Self::Open, Self::Sweep, Self::Begin, Self::Drain, Self::Fence, Self::Release]
-        };
+        let order = [Self::Open, Self::Sweep, Self::Begin, Self::Drain, Self::Fence, Self::Release];
         order.iter().skip_while(|phase| **phase != self).nth(1).copied()
     }
 }
@@ -367,7 +351,7 @@ fn is_unsettled(row: &PartitionStatus, node: &NodeState<'_>) -> bool {
 /// Notes the partitions that this node has and does not own. Within one epoch, no others can be added.
 fn former_partitions(node: &NodeState<'_>, salt: u64) -> Result<Notes, Failure> {
     let mut notes = Notes::new(salt);
-    for row in node.rows.iter().filter(|row| is_unsettled(row, node) && !bug::is_on(Bug::ReapBesideFormerOwner)) {
+    for row in node.rows.iter().filter(|row| is_unsettled(row, node)) {
         if row.view.bits != node.layout.partition_bits {
             return Err(unavailable("the node has not split its partitions yet; nothing was done"));
         }

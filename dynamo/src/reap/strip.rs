@@ -13,7 +13,6 @@ use super::{
     participants, unavailable,
 };
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::Failure,
@@ -76,12 +75,12 @@ impl Strip {
 
     fn agree(&self, answers: Vec<Answer>) -> Result<Horizon, Failure> {
         let mut clocks_ms = vec![self.wall_ms];
-        for answer in answers.into_iter().filter(|_| !bug::is_on(Bug::StripByOwnClock)) {
+        for answer in answers {
             if let Answer::Reply(Reply::Clock(wall_ms)) = answer {
                 clocks_ms.push(wall_ms);
             }
         }
-        if clocks_ms.len() < 2 && !self.peers.is_empty() && !bug::is_on(Bug::StripByOwnClock) {
+        if clocks_ms.len() < 2 && !self.peers.is_empty() {
             return Err(unavailable("no peer confirmed this node's clock, so nothing was stripped"));
         }
         Ok(Horizon::agreed(clocks_ms, self.grace_ms))

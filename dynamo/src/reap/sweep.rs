@@ -15,7 +15,6 @@ use super::{
     Tally, Task, filter::accepted_digest,
 };
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     layout::{Layout, NodeIndex, View},
     operation::Failure,
@@ -168,9 +167,6 @@ impl Sweep {
         }
         let (count, mut confirmed) = (records.len(), vec![true; records.len()]);
         for answer in answers {
-            if bug::is_on(Bug::ReapWithOwnerAway) && matches!(answer, Answer::Failed(_)) {
-                continue;
-            }
             confirmed.iter_mut().zip(answer.into_records(count)?).for_each(|(by_all, by_one)| *by_all &= by_one);
         }
         count_votes(&mut records, votes)?;
@@ -180,7 +176,7 @@ impl Sweep {
         tally.due_bytes +=
             records.iter().filter(|it| it.demotion != Demotion::Done).map(|record| record.bytes).sum::<u64>();
         let mut confirmed = confirmed.into_iter();
-        records.retain(|_| confirmed.next() == Some(true) || bug::is_on(Bug::ReapByTimer));
+        records.retain(|_| confirmed.next() == Some(true));
         tally.differing += due - count_dead(&records);
         tally.has_pins |= records.iter().any(|record| record.is_live);
         self.listed += count_dead(&records) as usize;
@@ -253,7 +249,7 @@ impl Task for Sweep {
                 Next::Ask(vec![Ask::Scan { view: partition.view, after: self.after, filter: self.filter.clone() }])
             }
             unswept => {
-                let has_unlisted = self.listed_live > self.listed_max && !bug::is_on(Bug::SweepForgetsUnlisted);
+                let has_unlisted = self.listed_live > self.listed_max;
                 self.swept.is_partial = unswept.is_some();
                 self.swept.tally.has_more = unswept.is_some() || has_unlisted;
                 Next::End(Ok(mem::take(&mut self.swept)))

@@ -13,7 +13,6 @@ use super::{
     SETTING_LOCK_OUT_AFTER, Scope, Step, Strip, Sweep, Swept, Tally, Task, Ticket, admits_sender, leader, participants,
 };
 use crate::{
-    bug::{Bug, assert_noticed},
     departures::{Departure, Departures},
     hlc::clock_of,
     ident::{NodeId, StoreKey},
@@ -340,23 +339,21 @@ fn a_sweep_stops_at_its_limit_and_begins_where_the_salt_says() {
 
 #[test]
 fn a_sweep_reports_the_hidden_records_and_pins_that_exceed_its_limit() {
-    assert_noticed(Bug::SweepForgetsUnlisted, || {
-        for count in [2, 3] {
-            let (ring, horizon) = (Ring::new(1), Horizon::agreed(vec![NOW_MS], GRACE_MS));
-            let mut sweep = Sweep::new(&ring.nodes[0].host.state(), Scope::Key(key(0)), horizon, 0).with_limit(2);
-            let live = |at| Candidate {
-                store_key: key(at),
-                digest: 0,
-                bytes: 0,
-                is_live: true,
-                demotion: Demotion::Unneeded,
-                needs_votes: false,
-            };
-            let page = Answer::Page { candidates: (0..count).map(live).collect(), next: None };
-            let Next::End(Ok(swept)) = sweep.next(vec![page]) else { panic!("the sweep has only one page") };
-            assert_eq!((swept.tally.has_more, swept.is_partial), (count > 2, false));
-        }
-    });
+    for count in [2, 3] {
+        let (ring, horizon) = (Ring::new(1), Horizon::agreed(vec![NOW_MS], GRACE_MS));
+        let mut sweep = Sweep::new(&ring.nodes[0].host.state(), Scope::Key(key(0)), horizon, 0).with_limit(2);
+        let live = |at| Candidate {
+            store_key: key(at),
+            digest: 0,
+            bytes: 0,
+            is_live: true,
+            demotion: Demotion::Unneeded,
+            needs_votes: false,
+        };
+        let page = Answer::Page { candidates: (0..count).map(live).collect(), next: None };
+        let Next::End(Ok(swept)) = sweep.next(vec![page]) else { panic!("the sweep has only one page") };
+        assert_eq!((swept.tally.has_more, swept.is_partial), (count > 2, false));
+    }
 }
 
 #[test]

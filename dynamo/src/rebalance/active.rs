@@ -85,9 +85,7 @@ impl ActiveConfigurations {
     /// overlaps every earlier majority. That is not enough if the number of owners changes, and with it the size of a
     /// majority. Nor is it enough if force-removals have made the majority of the newest configuration smaller.
     pub fn was_always_owner(&self, node: NodeIndex) -> bool {
-        let is_resized = self.is_resized && !is_on(Bug::RetireWithoutAllWhenNChanges);
-        let is_small = self.is_newest_minority() && !is_on(Bug::KeptCountsAlone);
-        !is_resized && !is_small && self.sets.iter().all(|set| set.owners.contains(&node))
+        !self.is_resized && !self.is_newest_minority() && self.sets.iter().all(|set| set.owners.contains(&node))
     }
 
     /// Whether fewer than half of the owners of the newest configuration remain.
@@ -100,8 +98,7 @@ impl ActiveConfigurations {
     /// remain, such a write may be on these alone, or on the older owners alone: then an owner must merge the remaining
     /// owners once more.
     pub fn is_full(&self, status: &PartitionStatus) -> bool {
-        let since = if is_on(Bug::FullBeforeLoss) { self.view.hi } else { self.full_since };
-        !status.is_moved && status.full_epoch >= since
+        !status.is_moved && status.full_epoch >= self.full_since
     }
 
     /// The first of the older configurations in which these nodes are no majority.
@@ -146,9 +143,5 @@ fn minority_since(ring: &Ring, owners: &[NodeIndex], from: u64) -> u64 {
 /// Whether these nodes are a majority of a configuration that lost `lost` more owners to force-removals. Always if no
 /// owner remains, because there is none to ask.
 fn is_majority(set: &OwnerSet, lost: usize, nodes: &[NodeIndex]) -> bool {
-    if is_on(Bug::QuorumLossCountsAsRetired) && set.owners.len() <= lost {
-        return true;
-    }
-    let believed = if is_on(Bug::ForceRemovedCountsAsMerged) { lost } else { 0 };
-    set.owners.iter().filter(|owner| nodes.contains(owner)).count() + believed >= majority(set.owners.len(), lost)
+    set.owners.iter().filter(|owner| nodes.contains(owner)).count() >= majority(set.owners.len(), lost)
 }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 
 use super::{ActiveConfigurations, MoveActivity, MoveError, status_of, write};
 use crate::{
-    bug::{Bug, is_on},
     ident::StoreKey,
     layout::{NodeIndex, View},
     local_partitions::LocalPartitions,
@@ -251,12 +250,7 @@ impl CopyStep {
     fn end(&mut self, row: View) -> TaskStep {
         self.phase = Phase::Ending;
         let operation = MoveOperation::Copied { view: row, below: u64::MAX };
-        let mut operations = alloc::vec![operation];
-        if is_on(Bug::CopyCountsAsFull) {
-            let view = self.active.view;
-            operations.extend([MoveOperation::Adopt { view }, MoveOperation::Fill { view, epoch: self.active.epoch }]);
-        }
-        TaskStep::Ask(operations.into_iter().map(write).collect())
+        TaskStep::Ask(alloc::vec![write(operation)])
     }
 
     fn ask(&self, to: NodeIndex, ask: MoveQuery) -> RoundRequest {

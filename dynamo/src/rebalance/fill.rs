@@ -95,7 +95,7 @@ impl FillStep {
     /// Continues after a round of requests, given the answers in order; or begins, or wakes up, given none.
     pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, size: RoundSize) -> TaskStep {
         match mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Idle if is_on(Bug::NoFence) || is_on(Bug::SyncBeforeFence) => {
+            Phase::Idle if is_on(Bug::SyncBeforeFence) => {
                 self.fenced = self.active.members();
                 self.level(now)
             }
@@ -114,7 +114,7 @@ impl FillStep {
     /// Has this node and all owners of the active configurations store the view with the newest one.
     fn raise_view_fence(&mut self) -> TaskStep {
         let view = self.active.view;
-        let members = if is_on(Bug::NoFence) { Vec::new() } else { self.active.members() };
+        let members = self.active.members();
         let others: Vec<NodeIndex> = members.into_iter().filter(|member| *member != self.me).collect();
         let ask = |&to| RoundRequest::Move { to, question: MoveRequest { view, ask: MoveQuery::Adopt } };
         let mut asks = alloc::vec![write(MoveOperation::Adopt { view })];
@@ -133,15 +133,12 @@ impl FillStep {
         if status_of(mine).is_none_or(|status| status.view != view) {
             return self.fail(MoveError::Changed);
         }
-        if is_on(Bug::NoFence) {
-            return self.fill();
-        }
         let knows = |answer| status_of(answer).is_some_and(|status| status.view.covers(&view));
         let fenced = asked.iter().zip(others).filter(|(_, answer)| knows(answer)).map(|(node, _)| *node);
         self.fenced = fenced.chain([self.me]).collect();
         let floor_clock = |answer| status_of(answer).map(|status| status.floor_clock);
         let highest = others.iter().filter_map(floor_clock).max();
-        self.floor_clock = highest.filter(|_| highest > floor_clock(mine) && !is_on(Bug::FloorNotHandedOver));
+        self.floor_clock = highest.filter(|_| highest > floor_clock(mine));
         if let Some(error) = self.lacking(&self.fenced) {
             return self.fail(error);
         }
@@ -153,9 +150,8 @@ impl FillStep {
 
     /// Merges the records of the next peer, if another one is needed.
     fn level(&mut self, now: Tick) -> TaskStep {
-        let Some(lacking) = self.active.first_without_majority(&self.merged).filter(|_| !self.is_enough_for_the_bug())
-        else {
-            let is_fenced = !is_on(Bug::NoFence) && !is_on(Bug::SyncBeforeFence);
+        let Some(lacking) = self.active.first_without_majority(&self.merged) else {
+            let is_fenced = !is_on(Bug::SyncBeforeFence);
             return if is_fenced { self.fill() } else { self.raise_view_fence() };
         };
         let is_free = |node: &&NodeIndex| {
@@ -165,7 +161,7 @@ impl FillStep {
             let error = self.lacking(&self.merged).unwrap_or(MoveError::Changed);
             return self.fail(error);
         };
-        let is_fenced = !is_on(Bug::NoFence) && !is_on(Bug::SyncBeforeFence);
+        let is_fenced = !is_on(Bug::SyncBeforeFence);
         let view = if is_fenced { self.active.view } else { self.row };
         self.go_on(now, Box::new(Exchange::pull(view, peer, self.confirm_after_ms)), Vec::new(), RoundSize::MIN)
     }
@@ -226,10 +222,6 @@ impl FillStep {
             return Some(MoveError::Unreadable(missing));
         }
         Some(MoveError::NoMajority { epoch: set.epoch, missing })
-    }
-
-    fn is_enough_for_the_bug(&self) -> bool {
-        is_on(Bug::FullWithOne) && self.merged.len() > 1
     }
 
     fn fail(&mut self, error: MoveError) -> TaskStep {

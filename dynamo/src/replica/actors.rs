@@ -82,12 +82,6 @@ impl Actors {
         }
     }
 
-    /// A failpoint: a dot of this actor, continued as if no actor had ever been retired.
-    pub(super) fn unretired(&self, dot: Dot) -> Dot {
-        let id = self.nonce.0.first_chunk().copied().map_or(0, u64::from_le_bytes);
-        Dot { actor: Actor(id), seq: (self.taken << 24) + dot.seq }
-    }
-
     /// An actor that was never used.
     pub(super) fn fresh(&mut self, (bits, prefix): PartitionId) -> Actor {
         self.taken += 1;

@@ -20,7 +20,6 @@ use super::{
     read::{check_bits, check_place, check_view, is_behind, other_bits, unknown},
 };
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     layout::View,
     operation::{ErrorCode, Failure},
@@ -171,9 +170,6 @@ impl<R: Rows> Work<'_, R> {
 
     /// Updates the Merkle tree.
     pub(super) fn feed(&mut self, before: Option<u128>, after: Option<u128>) -> Result<(), R::Error> {
-        if bug::is_on(Bug::TreeMissesWrite) {
-            return Ok(());
-        }
         self.rows.changed(&self.store_key, before, after)
     }
 
@@ -184,9 +180,6 @@ impl<R: Rows> Work<'_, R> {
                 let base = Some(*ballot_base).filter(|base| *base != WriteOperation::NO_PROPOSERS);
                 let view = View { hi: view.hi + base.unwrap_or(0), ..*view };
                 return self.rebuild(&view, record.as_ref(), base.is_some());
-            }
-            WriteOperation::Merge { record, .. } if bug::is_on(Bug::CorruptOverwrittenByMerge) => {
-                return self.merge(None, record, Source::Repair);
             }
             WriteOperation::Merge { .. }
             | WriteOperation::Import { .. }

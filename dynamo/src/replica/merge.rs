@@ -15,7 +15,7 @@ use crate::{
     layout::View,
     operation::{Address, ErrorCode, Failure},
     record::{self, Record, RecordError},
-    version::{Actor, Dot, Object, Version},
+    version::{Dot, Object, Version},
 };
 
 /// The details of a merge that the watch log needs.
@@ -103,20 +103,11 @@ impl<R: Rows> Work<'_, R> {
         // The key has more siblings, or a new one beside an old one. If they were merged in a hint, no owner has logged
         // that.
         let adds_sibling = [held, arrived.len()].iter().any(|count| (1..object.versions.len()).contains(count));
-        let is_concurrent = !is_replaced || adds_older || adds_sibling && !bug::is_on(Bug::HintedSiblingNotLogged);
+        let is_concurrent = !is_replaced || adds_older || adds_sibling;
         let is_conflict = newest(&object) < clock || if has_news { is_concurrent } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1, adopted: None };
         object.forget(self.replica.limits.memory);
-        if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {
-            let dot = Dot { actor: Actor(version.dot.actor.0.wrapping_add(1)), ..version.dot };
-            if !object.context.covers(dot) {
-                object.put(&object.seen(), Version { dot, ..version.clone() });
-            }
-        }
-        if bug::is_on(Bug::ContextOfWholePartition) {
-            self.replica.actors.last(self.partition).into_iter().for_each(|last| object.context.add(last));
-        }
         let merged = Bytes::from(record::encode(&address, &object));
         self.replica.report.adopted = (merged == bytes).then(|| merged.clone());
         let reply = match new {
@@ -215,13 +206,11 @@ impl<R: Rows> Work<'_, R> {
             }
             Err(failure) => return Ok(ReplicaReply::Failed(failure)),
         };
-        if !bug::is_on(Bug::RebuildKeepsActor) {
-            self.replica.actors.retire(self.partition);
-        }
+        self.replica.actors.retire(self.partition);
         self.changed.insert(self.partition);
         if let Some(row) = self.replica.partitions.get_mut(&self.partition) {
             row.inexact = row.inexact.saturating_add(1);
-            row.writer = row.writer.filter(|_| bug::is_on(Bug::RebuildKeepsWriter));
+            row.writer = None;
             match after {
                 Some((digest, is_deleted)) => {
                     row.sum = row.sum.wrapping_add(digest);
@@ -238,9 +227,7 @@ impl<R: Rows> Work<'_, R> {
             Some(bytes) => self.rows.put_record(&self.store_key, Bytes::copy_from_slice(bytes))?,
             None => self.rows.remove_record(&self.store_key)?,
         }
-        if !bug::is_on(Bug::TreeMissesRebuild) {
-            self.rows.replaced_unknown(&self.store_key, after.map(|(digest, _)| digest))?;
-        }
+        self.rows.replaced_unknown(&self.store_key, after.map(|(digest, _)| digest))?;
         Ok(ReplicaReply::Stored)
     }
 }

@@ -130,7 +130,6 @@ fn mint_plain(
         check_limit(now.max(object.write_fence().saturating_add(1)), write.fencing.limit, write.wall_ms)?;
     }
     let pin_clock = match pinning {
-        _ if is_known && bug::is_on(Bug::RecognizedRetrySetsNoFence) => None,
         _ if is_known && write.fencing.minted.is_some() => None,
         Pinning::Never => None,
         Pinning::Fenced { after } => Some(apply_write_fence(&mut object, after, &write)?)

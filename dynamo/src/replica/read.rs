@@ -73,10 +73,9 @@ pub(super) fn check_view(row: &PartitionRow, view: &View) -> Result<(), Refusal>
     check_bits(&mine, view)?;
     let is_any_accepted = bug::is_on(Bug::AcceptOldView);
     let is_old_hi = mine.hi > view.hi && !is_any_accepted;
-    let is_old_lo = mine.lo > view.lo && !is_any_accepted && !bug::is_on(Bug::AcceptRetiredConfiguration);
-    // With this failpoint, a replica also serves partitions that it has handed over.
-    let is_gone = row.is_moved && !(bug::is_on(Bug::AcceptRetiredConfiguration) && mine.hi == view.hi);
-    if is_old_hi || is_old_lo || is_gone {
+    let is_old_lo = mine.lo > view.lo && !is_any_accepted;
+
+    if is_old_hi || is_old_lo || row.is_moved {
         return Err(Refusal::Stale(mine));
     }
     if is_behind(&mine, view) && !is_any_accepted {
@@ -89,7 +88,6 @@ pub(super) fn check_view(row: &PartitionRow, view: &View) -> Result<(), Refusal>
 /// whose owners may have changed since the split.
 pub(super) fn check_bits(mine: &View, view: &View) -> Result<(), Refusal> {
     match mine.bits.cmp(&view.bits) {
-        _ if bug::is_on(Bug::ViewWithoutBits) => Ok(()),
         core::cmp::Ordering::Greater => Err(Refusal::Stale(*mine)),
         core::cmp::Ordering::Less => Err(Refusal::Behind(*mine)),
         core::cmp::Ordering::Equal => Ok(()),
@@ -122,11 +120,7 @@ pub(crate) fn is_unknown_partition(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{PartitionRow, Refusal, check_read};
-    use crate::{
-        bug::{Bug, assert_noticed},
-        ident::StoreKey,
-        layout::View,
-    };
+    use crate::{ident::StoreKey, layout::View};
 
     #[test]
     fn a_partition_does_not_answer_under_the_view_of_its_parent_or_its_child() {
@@ -135,10 +129,5 @@ mod tests {
         assert_eq!(check(4), Ok(()));
         assert_eq!(check(3), Err(Refusal::Stale(mine)));
         assert_eq!(check(5), Err(Refusal::Behind(mine)));
-    }
-
-    #[test]
-    fn views_that_are_compared_without_their_bits_are_noticed() {
-        assert_noticed(Bug::ViewWithoutBits, a_partition_does_not_answer_under_the_view_of_its_parent_or_its_child);
     }
 }

@@ -112,8 +112,8 @@ impl Replica {
         let most = records_max.clamp(1, DELETIONS_MAX) as usize;
         let listed = rows.listed(&range.first_key(), &range.last_key(), most)?;
         // The replica is no longer complete, and a later copy starts from the beginning.
-        let writer = before.writer.filter(|_| bug::is_on(Bug::HandoverKeepsWriter));
-        let mut after = PartitionRow { full_epoch: 0, copied: 0, writer, ..before };
+
+        let mut after = PartitionRow { full_epoch: 0, copied: 0, writer: None, ..before };
         for listed in &listed {
             remove(rows, &mut after, listed)?;
         }
@@ -123,10 +123,6 @@ impl Replica {
         }
         let status = after.status();
         self.partitions.insert(partition, after);
-        if after.is_moved && bug::is_on(Bug::MovedRowForgotten) {
-            self.forget(partition);
-            rows.drop_partition(partition.1, partition.0)?;
-        }
         Ok(ReplicaReply::Moved { status, more })
     }
 }

@@ -56,7 +56,6 @@ impl Minter<'_> {
     fn next_inner(&mut self, dot: Dot, state: &State) -> Dot {
         let salt = self.actors.writer_salt;
         let inner = match self.writer.as_deref() {
-            None if bug::is_on(Bug::FallbackKeepsWriter) => self.actors.unretired(dot),
             None => dot,
             // A state with a higher counter than the row's shows that the directory is an old copy.
             Some(Some(last)) if state.highest(last.actor.0 ^ salt) <= last.seq => Dot { seq: last.seq + 1, ..*last },
@@ -76,7 +75,7 @@ impl ReplacedStates {
         let covered = object.versions.iter().filter(|version| seen.covers(version.dot));
         let joined = State::replaced(covered.chain(&touched), content)?;
         let is_complete = object.versions.iter().all(|version| !version.is_state() || seen.covers(version.dot));
-        (!bug::is_on(Bug::PlainWriteForgetsState)).then_some(Self { joined, is_complete })
+        Some(Self { joined, is_complete })
     }
 
     /// The version that records the removal of the states. It has the write's clock and an earlier dot, so that watches
@@ -136,13 +135,11 @@ pub(super) fn mint(
         touched
     } else {
         let inner = minter.next_inner(dot, &joined.state);
-        let is_reborn =
-            !bug::is_on(Bug::WriterNotReborn) && (minter.writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
-        let birth = if is_reborn { inner.seq } else { 1 };
+
         let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
         let attempt = Attempt {
             dot: inner,
-            birth,
+            birth: inner.seq,
             operation: write.op_id,
             is_retry,
             has_notes,

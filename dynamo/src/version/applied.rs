@@ -135,7 +135,7 @@ impl Applied {
     /// Adds lanes, unless it has them. `clock` is that of the value, which is above the stamp of every earlier write. After a reap it
     /// is that of the partition's floor.
     pub fn open_lanes(&mut self, clock: u64) {
-        self.watermark.get_or_insert(if bug::is_on(Bug::FloorIsNoWatermark) { 0 } else { clock });
+        self.watermark.get_or_insert(clock);
     }
 
     pub fn recall(&self, op_id: OpId) -> RetryStatus {
@@ -148,10 +148,7 @@ impl Applied {
         };
         match self.lanes.iter().find(|lane| lane.last.client == op_id.client) {
             Some(lane) if lane.last == op_id => RetryStatus::Applied { sum: lane.sum },
-            Some(lane) if lane.last.sequence > op_id.sequence && !bug::is_on(Bug::OvertakenIsApplied) => {
-                RetryStatus::TooOld
-            }
-            _ if op_id.sequence == watermark && bug::is_on(Bug::StampAtWatermarkApplied) => RetryStatus::NotApplied,
+            Some(lane) if lane.last.sequence > op_id.sequence => RetryStatus::TooOld,
             _ if op_id.sequence <= watermark => RetryStatus::TooOld,
             _ => RetryStatus::NotApplied,
         }
@@ -164,7 +161,6 @@ impl Applied {
             return RetryStatus::NotApplied;
         }
         match of_client().count() {
-            UNSTAMPED_BY_CLIENT_MAX.. if bug::is_on(Bug::OvertakenCountsAsDone) => RetryStatus::Applied { sum: None },
             UNSTAMPED_BY_CLIENT_MAX.. => RetryStatus::TooOld,
             _ if self.unstamped.len() >= UNSTAMPED_MAX => RetryStatus::ProbablyNotApplied,
             _ => RetryStatus::NotApplied,

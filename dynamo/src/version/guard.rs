@@ -123,8 +123,7 @@ impl Object {
     pub(crate) fn pin(&mut self, op_id: &OpId, content: &Content, clock: u64, is_fenced: bool) {
         let Some(hash) = pin_hash(op_id, content).filter(|_| !bug::is_on(Bug::RetryNotPinned)) else { return };
         let guard = self.guard.get_or_insert_default();
-        let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id)
-            && (!is_fenced || bug::is_on(Bug::PinSpentBelowFence));
+        let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id) && !is_fenced;
         guard.insert(Pin { hash, clock, is_fenced, is_spent, spent_below: 0 });
     }
 
@@ -159,7 +158,7 @@ impl Object {
     /// Spends the fenced pins that a write at `clock` has read. No other write may: the operation may have a duplicate
     /// elsewhere, which has replaced the write that overwrote it here.
     pub(super) fn spend_read_pins(&mut self, seen: &GuardSummary, clock: u64) {
-        let listed = seen.unspent.clone().filter(|_| !bug::is_on(Bug::UnreadPinSpent));
+        let listed = seen.unspent.clone();
         for [hash, pinned] in listed.unwrap_or_else(|| self.overwritten_pins(seen.fence)) {
             if pinned < clock {
                 self.guard.get_or_insert_default().insert(Pin::spent(hash, pinned));
@@ -179,9 +178,7 @@ impl Object {
     pub(super) fn join_guard(&mut self, other: &Self) {
         let Some(theirs) = other.guard.as_ref().filter(|_| self.guard != other.guard) else { return };
         let ours = self.guard.get_or_insert_default();
-        if !bug::is_on(Bug::FenceNotMerged) {
-            ours.fence = ours.fence.max(theirs.fence);
-        }
+        ours.fence = ours.fence.max(theirs.fence);
         ours.overflow = ours.overflow.max(theirs.overflow);
         theirs.pins.iter().for_each(|pin| ours.insert(*pin));
         ours.release(theirs.released);
@@ -249,7 +246,7 @@ impl Object {
         let is_at_risk =
             |it: &&Version| it.content.bytes().and(it.fingerprint()).is_some_and(|hash| self.is_spent(hash));
         let needed = self.versions.iter().filter(is_at_risk).filter_map(|it| self.pin_of(it));
-        let needed = needed.filter(|pin| pin.is_fenced && !bug::is_on(Bug::NeededPinReleased));
+        let needed = needed.filter(|pin| pin.is_fenced);
         let horizon = needed.map(|pin| pin.clock.saturating_sub(1)).fold(horizon, u64::min);
         let last = guard.clocks().filter(|clock| *clock <= horizon).max()?;
         let is_old = |pin: &Pin| pin.clock <= last;
@@ -313,7 +310,7 @@ impl Guard {
                 let spent = [pin, *known].into_iter().filter(|it| it.is_fenced).map(|it| it.spent_clock()).max();
                 *known = pin.max(*known);
                 known.is_spent |= stays_spent;
-                if known.is_fenced && !known.is_spent && !bug::is_on(Bug::RetryForgetsSpentPin) {
+                if known.is_fenced && !known.is_spent {
                     known.spent_below = spent.filter(|clock| *clock > self.released).unwrap_or(0);
                 }
             }

@@ -33,7 +33,7 @@ impl Object {
         if self.versions.len() > 1 && self.versions.iter().any(|version| !other.context.covers(version.dot)) {
             self.lift_ended_ttls();
         }
-        self.make_mistakes();
+
         self.forget(Memory::DEFAULT);
         self.forget_spent();
     }
@@ -75,9 +75,7 @@ impl Object {
             }
         }
         self.versions = joined;
-        if !bug::is_on(Bug::MergeForgetsContext) {
-            self.context.join(&other.context);
-        }
+        self.context.join(&other.context);
         self.recall(&other.spent);
         self.join_guard(other);
     }
@@ -90,13 +88,13 @@ impl Object {
             self.revise_duplicates();
             self.spend_pins();
         }
-        let keeps_last = !bug::is_on(Bug::DuplicatesCancelEachOther);
-        if self.versions.len() < 2 && keeps_last {
+
+        if self.versions.len() < 2 {
             return;
         }
         let duplicates = self.versions.iter().filter(|version| self.is_spent_duplicate(version));
         let mut duplicates: Vec<_> = duplicates.map(|version| (version.clock, version.dot)).collect();
-        if duplicates.len() == self.versions.len() && keeps_last {
+        if duplicates.len() == self.versions.len() {
             duplicates.sort_unstable();
             duplicates.pop();
         }
@@ -112,32 +110,13 @@ impl Object {
     fn is_spent_duplicate(&self, version: &Version) -> bool {
         let pin = self.pin_of(version);
         let is_fenced = pin.is_some_and(|pin| pin.is_fenced);
-        let trusts_any = !is_fenced || bug::is_on(Bug::RaisedClockRemovesDuplicate);
-        let mut trusted = self.spent.iter().take_while(|known| trusts_any || known.clock & RAISED == 0);
+
+        let mut trusted = self.spent.iter().take_while(|known| !is_fenced || known.clock & RAISED == 0);
         let entry = version.fingerprint().and_then(|hash| trusted.find(|known| known.hash == hash));
         let clocks = [entry.map(|entry| entry.clock), pin.map(|pin| pin.spent_clock()).filter(|clock| *clock > 0)];
         let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
         let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
-        !is_fenced
-            || bug::is_on(Bug::DuplicatesCancelEachOther)
-            || overwritten > version.clock && self.versions.iter().any(is_later)
-    }
-
-    /// Failpoints: mistakes that merging must never make.
-    fn make_mistakes(&mut self) {
-        if bug::is_on(Bug::MergeKeepsLargestDot) {
-            let largest = self.versions.last().map(|version| version.dot);
-            self.versions.retain(|version| Some(version.dot) == largest);
-        }
-        if bug::is_on(Bug::MergeDropsLosers) {
-            let winner =
-                self.versions.iter().max_by_key(|version| (version.clock, version.dot)).map(|version| version.dot);
-            self.versions.retain(|version| Some(version.dot) == winner);
-        }
-        if bug::is_on(Bug::ExpiryInMerge) {
-            let now = self.versions.iter().map(|version| version.clock).max().unwrap_or(0);
-            self.versions.retain(|version| !version.is_expired(now));
-        }
+        !is_fenced || overwritten > version.clock && self.versions.iter().any(is_later)
     }
 
     /// Whether different actors have minted its values, so that a put without a context should be minted again.
@@ -195,9 +174,7 @@ impl Object {
 /// same at every replica.
 fn same_dot(ours: Version, theirs: &Version) -> Version {
     let rank = |version: &Version| {
-        let expires =
-            if bug::is_on(Bug::StrippedBeatsTouch) && version.is_stripped() { u64::MAX } else { version.expires };
-        (version.clock, version.op_id, expires, version.is_stripped(), version.content.digest())
+        (version.clock, version.op_id, version.expires, version.is_stripped(), version.content.digest())
     };
     if rank(&ours) >= rank(theirs) { ours } else { theirs.clone() }
 }

@@ -12,10 +12,7 @@
 use alloc::vec::Vec;
 
 use super::{Content, Dot, Object, SPENT_MAX, Version};
-use crate::{
-    bug::{self, Bug},
-    layout::ConflictRule,
-};
+use crate::layout::ConflictRule;
 
 /// How many of the newest shadowed versions are kept if the limits allow. This gives their writes the same retry
 /// deduplication window as overwritten ones.
@@ -50,15 +47,9 @@ impl Object {
     /// which cover and hide the same versions as before, and replace the unstripped copies in a merge. A counter, set
     /// or map is not stripped, because even an expired one takes part in the join with a concurrent version.
     pub fn strip(&mut self, clock: u64) {
-        if bug::is_on(Bug::StripLeavesNoTombstone) {
-            self.versions.retain(|version| !version.is_expired(clock));
-        }
         for version in self.versions.iter_mut().filter(|version| version.is_expired(clock) && version.may_be_stripped())
         {
             version.content = Content::Tombstone;
-            if bug::is_on(Bug::StripTakesNewClock) {
-                version.clock = clock;
-            }
         }
     }
 
@@ -87,7 +78,7 @@ impl Object {
 
 impl Version {
     pub(crate) fn may_be_stripped(&self) -> bool {
-        !self.is_emptied() && (!self.is_state() || bug::is_on(Bug::StateStripped))
+        !self.is_emptied() && !self.is_state()
     }
 }
 

@@ -75,9 +75,7 @@ impl Object {
         spent.extend(&seen.spent);
         spent.retain(|fingerprint| Some(*fingerprint) != by);
         self.spend(clock, &spent);
-        if !bug::is_on(Bug::ForgetSpent) {
-            self.versions.retain(|duplicate| duplicate.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
-        }
+        self.versions.retain(|duplicate| duplicate.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
         if let Some(guard) = &seen.guard {
             self.spend_read_pins(guard, clock);
         }
@@ -124,9 +122,6 @@ impl Object {
     /// Remembers operations as overwritten at `clock`, or just above the latest remembered clock if `clock` is behind
     /// it: a clock that was once wrong must not make the memory keep the oldest entries.
     fn spend(&mut self, clock: u64, fingerprints: &[u64]) {
-        if bug::is_on(Bug::ForgetSpent) {
-            return;
-        }
         let latest = self.spent.first().map_or(0, |spent| spent.clock);
         let clock = if clock > latest { clock } else { latest.saturating_add(1) | RAISED };
         fingerprints.iter().for_each(|&hash| self.remember(OverwrittenOperation { clock, hash }));

@@ -116,9 +116,6 @@ impl Floor {
             self.clock = self.clock.max(removed.write_fence());
         }
         let Some(register) = &removed.register else { return };
-        if bug::is_on(Bug::RemovedRegisterForgetsPromise) {
-            return;
-        }
         self.counter = self.counter.max(register.promised.max(removed.settled()).counter);
         self.clock = removed.versions.iter().map(|version| version.clock).fold(self.clock, u64::max);
     }
@@ -185,7 +182,6 @@ impl Object {
     /// came, and would not learn of the value from those that have removed it. `true` if it is no register.
     pub fn is_settled(&self) -> bool {
         self.register.as_ref().is_none_or(|register| self.ballot().settles(register.promised))
-            || bug::is_on(Bug::RemovedRegisterForgetsPromise)
     }
 
     /// This object as a register. Of what was written before its bucket was strong, the last write is the initial value,
@@ -227,8 +223,8 @@ impl Object {
         if theirs.outranks(&ours) {
             let promised = ours.register.map_or_else(Ballot::default, |register| register.promised);
             let applied = theirs.register.map_or_else(Vec::new, |register| register.applied);
-            let is_accepted = bug::is_on(Bug::CopyCountsAsAccepted);
-            ours = Self { register: Some(Register { applied, promised, is_accepted }), ..theirs };
+
+            ours = Self { register: Some(Register { applied, promised, is_accepted: false }), ..theirs };
         }
         *self = ours;
     }
@@ -272,7 +268,7 @@ impl Object {
         if !is_granted {
             return false;
         }
-        let promised = if bug::is_on(Bug::RegisterPromiseForgotten) { promised } else { promised.max(asked.promised) };
+        let promised = promised.max(asked.promised);
         if is_prepare {
             self.register = self.register.take().map(|register| Register { promised, ..register });
         } else {
@@ -286,9 +282,6 @@ impl Object {
     /// it promises a ballot that no proposer can have reached under this view.
     #[must_use]
     pub fn with_lost_promise(mut self, view: &View) -> Self {
-        if bug::is_on(Bug::RebuiltRegisterForgetsPromise) {
-            return self;
-        }
         let known = self.register.as_ref().map_or_else(Ballot::default, |known| known.promised);
         let highest = self.ballot().max(known).max(Ballot::least(view, 0));
         if let Some(register) = &mut self.register {

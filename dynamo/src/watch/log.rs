@@ -15,7 +15,6 @@ use super::{
     announcement::{Pending, Subject},
 };
 use crate::{
-    bug::{self, Bug},
     crdt::{codec::for_clients, siblings::JoinedState},
     hint::HintOperation,
     hlc,
@@ -254,9 +253,7 @@ impl LoggedWrite {
             // A plain write over a counter, set or map mints a second version, which records what it has removed.
             let next = (version.clock, Dot { seq: version.dot.seq + 1, ..version.dot });
             let is_write = || !version.is_state() || versions.iter().all(|other| (other.clock, other.dot) != next);
-            if is_newest
-                || report.arrived.contains(&version.dot) && is_write() && !bug::is_on(Bug::OlderSiblingNotLogged)
-            {
+            if is_newest || report.arrived.contains(&version.dot) && is_write() {
                 let is_overwritten = report.overwritten.contains(&version.dot);
                 // No log in this region has a write that expired in transit, yet it replaces older values.
                 let is_unseen = version.is_stripped() && !self.is_copy && report.arrived.contains(&version.dot);

@@ -319,9 +319,7 @@ impl Merger {
             // A new member represents any node that held its layout entry in between.
             gaps.extend(read.iter().filter(is_new));
         }
-        self.needed.0.retain(|node| {
-            !self.cursors.get(node).is_some_and(Cursor::is_finished) || bug::is_on(Bug::WatchNeedsFinishedLog)
-        });
+        self.needed.0.retain(|node| !self.cursors.get(node).is_some_and(Cursor::is_finished));
         self.cursors.retain(|node, _| read.contains(node));
         let log = if self.is_running { JOINED } else { UNREAD };
         for node in read {
@@ -334,7 +332,7 @@ impl Merger {
             self.unseen = Some((self.unseen.map_or(self.epoch + 1, |(epoch, _)| epoch), self.read_again()));
         }
         (self.epoch, self.departed, self.layout) = (layout.epoch, departed, layout);
-        if self.is_running && !bug::is_on(Bug::LeaverLeavesNoGap) {
+        if self.is_running {
             gaps.into_iter().for_each(|node| self.open_gap(node));
         }
         self.is_incomplete |= self.have_gaps_a_majority();
@@ -647,7 +645,7 @@ impl Merger {
     }
 
     fn open_gap(&mut self, node: u64) {
-        if self.gaps.insert(node) && !bug::is_on(Bug::WatchCountsStaleAnnouncement) {
+        if self.gaps.insert(node) {
             self.cursors.values_mut().for_each(|cursor| cursor.is_current = false);
         }
         self.is_incomplete |= self.have_gaps_a_majority() || self.needed.0.contains(&node);
@@ -682,7 +680,7 @@ impl Merger {
     /// A sweep needs every node: one that does not answer may coordinate a write, or have its only remaining copy.
     fn continue_sweep(&mut self) {
         if let Some(Sweep::Writes(turn)) = self.sweep
-            && (self.cursors.values().all(|cursor| cursor.quiet_until > turn) || bug::is_on(Bug::GapClosedWhileWriting))
+            && self.cursors.values().all(|cursor| cursor.quiet_until > turn)
         {
             self.sweep = Some(Sweep::Logs(self.read_again()));
         }

@@ -9,6 +9,7 @@ mod expiring;
 mod hints;
 mod large_rings;
 mod layout;
+mod lost_records;
 mod moves;
 mod planner;
 mod pruning;

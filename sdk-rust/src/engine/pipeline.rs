@@ -10,7 +10,6 @@
 use std::time::{Duration, Instant};
 
 use dynamo::{
-    bug::{self, Bug},
     hlc,
     ident::OpId,
     layout::Level,
@@ -168,7 +167,6 @@ impl Engine {
         };
         entry.is_rewritten
             || earlier.iter().filter_map(|ticket| self.stored(*ticket)).all(|other| is_sole(reply) && follows(other))
-            || bug::is_on(Bug::PipelineNotVerified)
     }
 
     /// The put gets a new ID, or nodes would mistake it for a retry of the overwritten one.

@@ -17,7 +17,6 @@ use std::{
 };
 
 use dynamo::{
-    bug::{self, Bug},
     crdt::{codec::append_changes, retention::IDEMPOTENT_SEQUENCE},
     ident::{OpId, StoreKey},
     operation::{Action, Increment, Operation, Reply},
@@ -131,7 +130,7 @@ impl Engine {
             Turn::None | Turn::Apart => {}
             Turn::Own | Turn::Carrier { .. } => {
                 let lane = action.op_id().map(|op_id| op_id.client);
-                if is_in_doubt && self.updates.lane == lane && !bug::is_on(Bug::LaneContinuesAfterRetry) {
+                if is_in_doubt && self.updates.lane == lane {
                     self.updates.lane = None;
                 }
                 self.updates.free.push(address.store_key);

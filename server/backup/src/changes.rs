@@ -58,7 +58,7 @@ impl Changes {
         let partitions: Vec<_> = std::iter::successors(Some(cluster.placement(&Span::ALL.after)), next).collect();
         let owners = || partitions.iter().flat_map(|partition| &partition.owners).map(|owner| owner.0);
         let owners_since = partitions.iter().map(|partition| partition.since).max().unwrap_or(0);
-        let is_same_ring = owners_since == since.owners_since || Bug::IncrementIgnoresRingChange.is_on();
+        let is_same_ring = owners_since == since.owners_since;
         let mut positions =
             if is_same_ring { since.clone() } else { Positions { owners_since, ..Positions::default() } };
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use admin::{AdminError, backup::BackupSummary};
-use dynamo::{hlc, ident::StoreKey, record};
+use dynamo::{ident::StoreKey, record};
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 
 use crate::{
@@ -271,13 +271,11 @@ impl<'a, C: Cluster> Export<'a, C> {
         // Increments may add up to half of the first segment, which bounds the memory and the work of a restore.
         let room = (first.record_bytes / 2).saturating_sub(increments.iter().map(|segment| segment.record_bytes).sum());
         let (mut draft, mut is_kept) = (SegmentBuilder::default(), vec![false; known.len()]);
-        let is_old = |bytes: &[u8]| record::newest_clock(bytes) < Some(hlc::clock_of(self.base.summary.started_ms));
         while rest.after < rest.last {
             let (records, last) = self.reader.page(rest, &known).await?;
             for entry in &records {
                 match (known.binary_search(&entry.id), &entry.bytes) {
                     (Ok(at), _) => is_kept[at] = true,
-                    (Err(_), Some(bytes)) if Bug::IncrementByClock.is_on() && is_old(bytes) => {}
                     (Err(_), Some(bytes)) if draft.data.record_bytes + bytes.len() as u64 <= room => {
                         draft.add(entry.id, bytes)
                     }
@@ -288,9 +286,6 @@ impl<'a, C: Cluster> Export<'a, C> {
         }
         let index = &mut draft.index;
         index.removed = known.iter().zip(is_kept).filter(|(_, is_kept)| !is_kept).map(|(id, _)| *id).collect();
-        if Bug::IncrementKeepsRemovedKey.is_on() {
-            index.removed.retain(|old| index.added.iter().any(|new| new.position() == old.position()));
-        }
         let (added, removed) = (index.added.len(), index.removed.len());
         if added + removed > 0 && base.segments.len() >= CHAIN_MAX || removed > known.len() / 2 {
             return Ok(None);

@@ -243,9 +243,6 @@ impl<'a> Source<'a> {
     /// Writes the selected keys over their current values. A merge would lose against the deletes that it should undo.
     /// Returns how many keys were skipped.
     pub(crate) async fn overwrite(&self, cluster: &impl Cluster, wait: Duration) -> Result<u64> {
-        if Bug::RestoreMergesIntoLiveRing.is_on() {
-            return self.import(cluster, wait, 0, async |_| ()).await.map(|()| 0);
-        }
         let expiry = |sibling: &Sibling| match sibling.expires {
             expires if expires != 0 && Bug::RestoreRenewsTtl.is_on() => self.now + expires - sibling.clock,
             expires => expires,

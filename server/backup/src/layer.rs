@@ -21,9 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::{
-    DAMAGED, Repository, Result,
-    bug::Bug,
-    compute, damaged,
+    DAMAGED, Repository, Result, compute, damaged,
     export::RANGE_BYTES,
     manifest::{Range, Span},
     segment::{Data, Records, Segment},
@@ -77,9 +75,7 @@ pub(crate) async fn push(repository: &Repository, layers: &mut Vec<Layer>, layer
         let (reader, mut writer, mut rest) = (LayerReader::new(repository, &tier), LayerWriter::default(), Span::ALL);
         while rest.after < rest.last {
             for (key, record) in reader.next(&mut rest).await? {
-                if !(record.is_empty() && Bug::LayerMergeDropsRemovals.is_on()) {
-                    writer.add(repository, key, &record).await?;
-                }
+                writer.add(repository, key, &record).await?;
             }
         }
         layers.push(Layer { tier: tier[0].tier + 1, ..writer.finish(repository).await? });

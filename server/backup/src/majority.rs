@@ -107,8 +107,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         let mut request =
             ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec(), with_guards: true };
         let (mut copies, mut errors) = (Vec::new(), Vec::new());
-        let is_witness =
-            |owner: &NodeIndex| self.witnesses.borrow().contains(&owner.0) && !Bug::IncrementOmitsWitness.is_on();
+        let is_witness = |owner: &NodeIndex| self.witnesses.borrow().contains(&owner.0);
         while let Some(owner) = read.next_spare(is_witness).or_else(|| read.next_needed()) {
             let page = match self.cluster.export(owner, request.clone()).await {
                 Ok(page) => page,
@@ -159,7 +158,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         let clock = object.versions.iter().chain(&versions).map(|version| version.clock).max().unwrap_or(0);
         self.note_token(clock);
         let value = |version: &Version| (version.clock, version.expires, version.content.clone());
-        if object.live().map(value).eq(versions.iter().map(value)) || Bug::BackupTakesUndecidedValue.is_on() {
+        if object.live().map(value).eq(versions.iter().map(value)) {
             return Ok(());
         }
         if versions.is_empty() {

@@ -20,9 +20,7 @@ use schema::convert::RecordId;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Key, Repository, Result,
-    bug::Bug,
-    compute, damaged, envelope,
+    Key, Repository, Result, compute, damaged, envelope,
     manifest::{Range, Span},
     repository::{SEGMENTS, random_name},
 };
@@ -121,18 +119,19 @@ impl Range {
     /// context that covered its old value.
     pub(crate) async fn read(&self, repository: &Repository, span: Span) -> Result<Records> {
         let objects = try_join_all(self.segments.iter().map(|segment| repository.get(&segment.name, None))).await?;
-        let (range, key, merges) = (self.clone(), repository.key.clone(), Bug::RestoreMergesIncrements.is_on());
+        let range = self.clone();
+        let key = repository.key.clone();
         compute(move || {
             let mut records = BTreeMap::new();
             for (segment, object) in range.segments.iter().zip(objects) {
                 let (Index { added, removed }, new) = segment.open(key.as_ref(), &object, span)?;
-                let is_merged = |old: &RecordId| merges && added.iter().any(|new| new.position() == old.position());
-                for id in removed.iter().filter(|id| !is_merged(id)) {
+
+                for id in &removed {
                     records.remove(id);
                 }
                 records.extend(added.into_iter().zip(new));
             }
-            if records.len() as u64 != range.records && !merges {
+            if records.len() as u64 != range.records {
                 return Err(damaged("a range", &format!("has {} records instead of {}", records.len(), range.records)));
             }
             Ok(records.into_values().collect())

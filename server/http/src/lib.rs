@@ -8,7 +8,7 @@
 mod accepting;
 mod arrival;
 mod batch;
-mod bug;
+
 mod changes;
 mod conditions;
 mod console;

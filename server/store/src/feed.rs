@@ -27,7 +27,6 @@ use dynamo::{
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
-    bug::{self, Bug},
     format::changeset::Changeset,
     lmdb::{
         metadata::{encode_metadata, metadata_content},
@@ -158,8 +157,7 @@ impl Head {
         view.walk(TREES, &from, &mut |key, value| {
             let continues = |block: &Block<'_>| {
                 let run = if block.after.index == after.index { block.after.run } else { block.last.run };
-                let run = if bug::is_on(Bug::FeedIgnoresRun) { after.run } else { run };
-                let is_next = block.after.index <= after.index || bug::is_on(Bug::FeedSkipsMissingBlock);
+                let is_next = block.after.index <= after.index;
                 is_same_log(key, &from) && is_next && self.bounds.continues(after, |_| Some(run))
             };
             let Some(block) = Block::decode(key, value).filter(continues) else { return ControlFlow::Break(()) };

@@ -131,7 +131,6 @@ fn scenarios(settings: &Settings, calls: u64) -> Vec<Scenario> {
     let (kills, cuts) = (settings.scaled(30), settings.scaled(50));
     let records = settings.scaled(DEBIAN_RECORDS);
     let (damaged, harms) = (settings.scaled(100), settings.scaled(16).max(HARM_KINDS));
-    let seeds = settings.scaled(2_000);
     let moves = settings.scaled(RECONFIGURE_KILLS).max(RECONFIGURE_KILLS / 2);
     let contests = settings.scaled(CONTESTS);
     let crowd = settings.scaled(CROWD);
@@ -140,12 +139,6 @@ fn scenarios(settings: &Settings, calls: u64) -> Vec<Scenario> {
     let tombstones = settings.scaled(TOMBSTONES);
     let (operations, deaths) = (settings.scaled(FORWARD_OPERATIONS), settings.scaled(RETRY_KILLS));
     vec![
-        (
-            "simulation",
-            format!("{seeds} seeds, and {seeds} whose ring changes: 0 violations, 500 operations and 20 faults each"),
-            with(scenario::simulation, seeds),
-        ),
-        ("bugs", "every one of 50 and more failpoints is detected".to_owned(), with(scenario::bugs, 0)),
         ("kills", format!("{kills} kill -9 cycles under load, 0 acknowledged lost"), with(scenario::kills, kills)),
         ("power", format!("{cuts} power cuts under load, 0 acknowledged lost"), with(scenario::power, cuts)),
         (

@@ -16,7 +16,7 @@ mod reconfigure;
 mod reconfigure_kills;
 mod reshape;
 mod rolling;
-mod simulation;
+
 mod stability;
 mod storm;
 
@@ -49,7 +49,6 @@ pub use self::{
     reconfigure_kills::reconfigure_kills,
     reshape::reshape,
     rolling::rolling_restart,
-    simulation::{bugs, simulation},
     stability::{Stability, wait_until_stable},
     storm::refresh_storm,
 };

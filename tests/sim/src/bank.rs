@@ -1,6 +1,6 @@
 //! The bug bank, which tests the simulator's own checks by mutation testing. Each failpoint of [`dynamo::bug`] injects
-//! a deliberate bug. The bank enables them one at a time, and runs seeds until an invariant is violated, which shows
-//! that the checks can fail. A violation does not count if the same seed also causes it without the failpoint.
+//! a deliberate bug. The bank enables them one at a time, and runs seeds until its invariant is violated, which shows
+//! that the check can fail. A violation does not count if the same seed also causes it without the failpoint.
 
 #[cfg(not(feature = "bugs"))]
 use crate::{options::Options, runs::Run};
@@ -23,6 +23,8 @@ mod autopilot;
 #[cfg(feature = "bugs")]
 mod clocks;
 #[cfg(feature = "bugs")]
+mod expected;
+#[cfg(feature = "bugs")]
 mod extended;
 #[cfg(feature = "bugs")]
 mod feeds;
@@ -34,12 +36,12 @@ mod reaping;
 mod regions;
 #[cfg(feature = "bugs")]
 mod retries;
-#[cfg(feature = "bugs")]
-mod scripts;
-#[cfg(feature = "bugs")]
-mod searches;
-#[cfg(feature = "bugs")]
-mod seeds;
 
 #[cfg(feature = "bugs")]
-pub use searches::{one, run, unnoticed};
+mod searches;
+
+#[cfg(feature = "bugs")]
+pub use {
+    expected::EXPECTED,
+    searches::{one, run, unnoticed},
+};

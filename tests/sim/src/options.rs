@@ -53,7 +53,7 @@ impl Options {
 quorate-sim                    2,000 seeds and a table of their figures
   --seeds A..B | --seeds N     these seeds, or N of them
   --seed S [--trace]           one seed, with its event log
-  --bugs [NAME]                every failpoint, or one, until it is detected (built with --features bugs)
+  --bugs [NAME]                every deliberate bug, or one, until it is detected (built with --features bugs)
   --bugs NAME --seed S         one seed with a failpoint, as the search for it runs it
   --jobs N                     threads; one for each core unless given
   --output text|json

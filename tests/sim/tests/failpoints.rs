@@ -1,9 +1,11 @@
-//! Tests that the simulator detects every bug that a failpoint can inject, except those that the unit tests of `dynamo`
-//! cover. `quorate-sim --bugs` reports how many seeds each one takes.
+//! Tests that the simulator detects every deliberate bug, and that each invariant has one.
+
+use std::collections::BTreeSet;
 
 use dynamo::bug::{self, Bug};
 use sim::{
     bank,
+    invariant::Invariant,
     options::Options,
     plan::{Extended, Fault, Faults, Plan},
     runs,
@@ -20,6 +22,13 @@ fn finds_late_removal(seed: u64) -> bool {
     let violation = runs::run(plan.clone(), false).violation;
     bug::switch(None);
     violation.is_some_and(|it| it.what.contains("erases the later")) && runs::run(plan, false).violation.is_none()
+}
+
+#[test]
+fn every_invariant_has_a_bug() {
+    let covered: BTreeSet<_> = bank::EXPECTED.iter().map(|(invariant, ..)| *invariant).collect();
+    // `Panic` is the last variant, so its discriminant counts the others.
+    assert_eq!(covered.len(), Invariant::Panic as usize);
 }
 
 // This is a single test, because a failpoint is enabled process-wide.

@@ -219,12 +219,10 @@ class Plan:
         times = float(os.environ["QUORATE_PROOF"])
         size = ["--seconds", str(max(5, round(20 * times))), "--calls", str(round(100_000 * times))]
         for row in subprocess.check_output([program, "--list"], text=True).split():
-            # These two rows measure an optimised simulator. The simulator's own tests check the same.
-            if row not in ("simulation", "bugs"):
-                command: list[str | Path] = [program, "--only", row, "--keep", self._target / "proof", *size]
-                # At full size they use a real disk.
-                place = {} if self._is_all else self._in_scratch
-                yield Job(f"tests/proof row {row}", command, environment=place, is_long=row not in CI_ROWS)
+            command: list[str | Path] = [program, "--only", row, "--keep", self._target / "proof", *size]
+            # At full size they use a real disk.
+            place = {} if self._is_all else self._in_scratch
+            yield Job(f"tests/proof row {row}", command, environment=place, is_long=row not in CI_ROWS)
 
     def _pytest_files(self) -> Iterator[Job]:
         tier = [] if self._is_all else ["-m", "not long"]
@@ -269,8 +267,7 @@ class Plan:
         yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
         yield Job("lint: oldest Rust", ["tests/repo/oldest-rust"], Lane.CARGO, is_long=True)
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
-        # For the whole workspace, although two packages have failpoints: for those alone, their dependencies would be
-        # compiled again with fewer features.
+        # For the whole workspace: for the simulator alone, its dependencies would be compiled again with fewer features.
         failpoints = [*CARGO_TEST, "--features", "quorate-sim/bugs", "--test", "failpoints"]
         yield Job("failpoints", failpoints, Lane.CARGO, Format.LIBTEST, is_long=True)
         for way, missing in (("pip", self._no_python), ("cargo", None), ("npm", self._no_node)):

@@ -15,7 +15,6 @@ use crate::{
         call::Ask,
         effects::{Effect, PeerCallResult},
         failure::{self, QuorumFailure},
-        route::Route,
         state::{OperationState, ReadResult, Shared, Transition},
     },
     crdt::{Kind, update::Update},
@@ -30,7 +29,7 @@ use crate::{
         WriteOperation, check_limit,
     },
     token,
-    version::{Actor, Content, Dot, Object, Version, put::ReadContext},
+    version::{Content, Object, put::ReadContext},
 };
 
 #[derive(Debug)]
@@ -133,7 +132,6 @@ impl ReadStage {
             return Transition::Unmatched;
         }
         if let PeerCallResult::Answered(ReplicaReply::Stale(view)) = &result
-            && !bug::is_on(Bug::CountOtherView)
             && shared.observe_reported_view(view, state)
             && !state.is_answered
         {
@@ -259,11 +257,9 @@ impl ReadStage {
         state: &OperationState,
         shared: &mut Shared,
     ) {
-        let is_taken_for_absent = is_taken_for_absent(ask, &result);
         let is_confirming = self.confirming.contains(replica);
         self.confirming.remove(replica);
         let answer = match found(ask, result) {
-            _ if is_taken_for_absent => ReadAnswer::Record(None),
             Ok(Found::Digest(digest)) if is_confirming => {
                 if !self.read.tally.has_read(digest) && !bug::is_on(Bug::CountUnmatchedDigest) {
                     self.confirming.insert(replica);
@@ -310,9 +306,7 @@ impl ReadStage {
         if !self.read.tally.has_read(digest) {
             let (other, _) = record::read(address, &bytes)?;
             merged.object.merge(&other);
-            if !bug::is_on(Bug::RepairWithFirst) {
-                merged.encoded = None;
-            }
+            merged.encoded = None;
         }
         Ok(digest)
     }
@@ -402,9 +396,7 @@ impl ReadStage {
     /// The update without changes that extends a counter, set or map, if that is what was read.
     fn touch_state(&mut self, expires: u64, op_id: OpId, state: &mut OperationState, shared: &Shared) -> Option<Write> {
         let (rule, wall_ms) = (state.consistency.rule, state.now_wall_ms);
-        let read = self.merged.take_if(|merged| {
-            merged.object.has_state_to_extend(hlc::clock_of(wall_ms), expires) && !bug::is_on(Bug::TouchKeepsStateDot)
-        })?;
+        let read = self.merged.take_if(|merged| merged.object.has_state_to_extend(hlc::clock_of(wall_ms), expires))?;
         state.touch_receipt = Some(Box::new(state.receipt(self.read.tally.read(), self.read.tally.quorums().need())));
         let (has_notes, read) = (shared.config.has_fences, Some(read.object));
         let update = Some(Box::new(UpdateTerms { is_touch: true, has_notes, read, ..UpdateTerms::default() }));
@@ -423,13 +415,6 @@ impl ReadStage {
             return;
         }
         *encoded = None;
-        let touched = object.present(rule, now).next().filter(|_| bug::is_on(Bug::TouchMints)).cloned();
-        if let Some(version) = touched {
-            let dot = Dot { actor: Actor(expires ^ state.request.0), seq: 1 };
-            if !object.context.covers(dot) {
-                object.put(&object.seen(), Version { dot, op_id: OpId::NONE, ..version });
-            }
-        }
     }
 
     /// The merge of what was read, and the owners that have it, if they are no majority.
@@ -496,13 +481,9 @@ impl ReadStage {
     /// The tombstone that replaces everything that was read. The minting replica merges that first, so that it
     /// recognizes a retry and has the write fence.
     fn tombstone(&mut self, op_id: OpId, seen_clock: u64, state: &OperationState) -> Write {
-        let mut read = self.merged.take().map(|merged| Box::new(merged.object));
-        if bug::is_on(Bug::DeleteDropsFence) {
-            read.iter_mut().for_each(|object| object.guard = None);
-        }
+        let read = self.merged.take().map(|merged| Box::new(merged.object));
         let basis = match &read {
             None => MintBasis::Context(ReadContext::default()),
-            Some(_) if bug::is_on(Bug::DeleteCoversNothing) => MintBasis::Beside,
             // An update may have replaced the state since the read, and then includes its content.
             Some(object) if object.has_state() => MintBasis::Local,
             Some(object) => MintBasis::Context(object.seen()),
@@ -516,20 +497,6 @@ impl ReadStage {
         state.reply(Outcome::Failed(failure), receipt, shared);
         Transition::End
     }
-
-    /// A failpoint: counts what was read under the old view.
-    pub(in crate::coordinator) fn keep(&mut self, before: Self, previous_route: &Route, state: &OperationState) {
-        let contents = before.merged.map(|mut merged| {
-            let (_, digest) = merged.encoded(&state.operation.address);
-            self.merged = Some(merged);
-            digest
-        });
-        for replica in
-            before.read.tally.read().iter().filter_map(|replica| state.route.find(previous_route.node(replica)))
-        {
-            self.read.count(replica, ReadAnswer::Record(contents), state);
-        }
-    }
 }
 
 impl Merged {
@@ -541,18 +508,6 @@ impl Merged {
         });
         encoded.clone()
     }
-}
-
-/// Failpoints: whether an error is taken for the answer that there is no record.
-fn is_taken_for_absent(ask: Ask, result: &PeerCallResult) -> bool {
-    let failpoint = match result {
-        PeerCallResult::Answered(ReplicaReply::Stale(_)) => Bug::CountOtherView,
-        PeerCallResult::Answered(ReplicaReply::Failed(_)) | PeerCallResult::NotSent | PeerCallResult::Unanswered => {
-            Bug::ErrorReadAsAbsent
-        }
-        PeerCallResult::Answered(_) => return false,
-    };
-    ask == Ask::Whole && bug::is_on(failpoint)
 }
 
 /// The reply to a touch that has written this record; `None` for other writes.

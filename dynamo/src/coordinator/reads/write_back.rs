@@ -7,7 +7,6 @@ use alloc::boxed::Box;
 use bytes::Bytes;
 
 use crate::{
-    bug::{self, Bug},
     coordinator::{
         call::Ask,
         effects::{Effect, PeerCallResult},
@@ -52,7 +51,7 @@ impl WriteBackStage {
             return Err(writing_back.failure(state).lost());
         }
         // From here on, a touch may take effect even if it fails.
-        state.maybe_applied |= state.writes() && !bug::is_on(Bug::TouchHidesDoubt);
+        state.maybe_applied |= state.writes();
         if state.writes() && !state.writes_at_each_quorum() {
             shared.stream(state, &record);
         }

@@ -292,7 +292,7 @@ impl PaxosRound {
     /// Asks every owner to accept the value after the operations in the queue.
     fn propose(&mut self, state: &mut OperationState, shared: &mut Shared) {
         self.start_phase(Phase::Accepting, state, shared);
-        let is_chosen = !self.is_divided || !self.current.was_proposed() || bug::is_on(Bug::BuildsOnUnchosen);
+        let is_chosen = !self.is_divided || !self.current.was_proposed();
         let mut round = self.round(is_chosen, state, shared);
         let decisions = shared.registers.fill(state.operation.address.store_key, &mut round, shared.now);
         let object = round.proposal();
@@ -405,7 +405,7 @@ impl PaxosRound {
         self.is_divided |= is_granted && !is_first && ballot != self.current.ballot();
         self.is_divided |= is_granted && ballot != Ballot::default() && !is_accepted;
         self.highest = self.highest.max(promised).max(ballot);
-        let is_higher = object.outranks(&self.current) && !bug::is_on(Bug::RegisterChangesFirstAnswer);
+        let is_higher = object.outranks(&self.current);
         if is_granted && !is_first && object.is_initial_state() && self.current.is_initial_state() {
             self.current.merge(&object);
         } else if is_granted && (is_higher || is_first) {
@@ -425,9 +425,6 @@ impl PaxosRound {
             return self.abandon(failure, state, shared);
         }
         let mut verdict = self.quorums.verdict(self.granted, self.failed);
-        if self.phase == Phase::Accepting && bug::is_on(Bug::RegisterAcceptedByOne) && !self.granted.is_empty() {
-            verdict = Verdict::Reached;
-        }
         if verdict == Verdict::Reached && self.phase == Phase::Preparing && self.outbids_all() {
             if self.is_outbid {
                 verdict = Verdict::Lost;
@@ -444,7 +441,7 @@ impl PaxosRound {
             (Verdict::Reached, Phase::ReadStage) => self.conclude_divided(state, shared),
             (Verdict::Reached, Phase::Preparing) => {
                 self.propose(state, shared);
-                self.conclude_early(state, shared)
+                Transition::Wait
             }
             (Verdict::Reached, Phase::Accepting) => self.succeed(state, shared),
             (Verdict::Pending, Phase::ReadStage) => {
@@ -513,18 +510,6 @@ impl PaxosRound {
         Transition::Wait
     }
 
-    /// A failpoint: a write that found an unexpected value reports that before a majority has that value.
-    fn conclude_early(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
-        let is_own_conflict =
-            |(place, decision): &(Place, Decision)| self.is_at(*place) && matches!(decision, Decision::Conflict { .. });
-        if bug::is_on(Bug::RegisterConflictWithoutAgreement)
-            && self.proposed.iter().any(|proposal| proposal.decisions.iter().any(is_own_conflict))
-        {
-            return self.fail(replies::conflict(self.change.as_ref()), state, shared);
-        }
-        Transition::Wait
-    }
-
     /// Another proposer was faster: tries again after a moment that differs from the others'.
     fn wait(&mut self, state: &mut OperationState, shared: &mut Shared) {
         shared.counters.register_retries += 1;
@@ -549,11 +534,7 @@ impl PaxosRound {
         }
         match self.phase {
             Phase::Waiting(due) if due <= shared.now => {
-                if bug::is_on(Bug::RegisterKeepsLostLead) {
-                    self.propose(state, shared);
-                } else {
-                    self.prepare(state, shared);
-                }
+                self.prepare(state, shared);
             }
             Phase::ReadStage if self.waits_until.is_some() => return self.conclude(state, shared),
             Phase::ReadStage if self.may_hedge() && shared.take_hedge() => {

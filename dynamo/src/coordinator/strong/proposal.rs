@@ -121,7 +121,7 @@ impl Round {
             Mutation::Strip(clock) => return self.strip(clock),
             Mutation::Set(..) | Mutation::Add(_) => {}
         }
-        if change.op_id.is_stamped() && self.rules.may_open_lanes && !bug::is_on(Bug::StampsIgnored) {
+        if change.op_id.is_stamped() && self.rules.may_open_lanes {
             self.applied.open_lanes(self.clock());
         }
         let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
@@ -132,10 +132,6 @@ impl Round {
             return Some(Decision::Applied { sum: Some(sum) });
         }
         let is_certain = match self.applied.recall(change.op_id) {
-            RetryStatus::Applied { sum: Some(_) } if bug::is_on(Bug::RetryGetsPresentSum) => {
-                let present = Increment::default().apply(self.live_bytes());
-                return Some(Decision::Applied { sum: present.ok() });
-            }
             RetryStatus::Applied { .. } if bug::is_on(Bug::RegisterRetryAppliedTwice) => true,
             RetryStatus::Applied { sum } => return Some(Decision::Applied { sum }),
             RetryStatus::TooOld => return Some(Decision::Refused(stamp.map(|_| self.stale_stamp()))),
@@ -220,18 +216,13 @@ impl Round {
     fn expiry_of(&self, change: &Change) -> u64 {
         let inherits = matches!(change.mutation, Mutation::Set(_, Expected::Version(_)))
             && change.expires != 0
-            && change.expires == inherited_expiry(change.expires)
-            && !bug::is_on(Bug::UpdateUndoesTouch);
+            && change.expires == inherited_expiry(change.expires);
         self.live().filter(|_| inherits).map_or(change.expires, |version| version.expires)
     }
 
     fn has(&self, expected: &Expected) -> bool {
         match expected {
             Expected::Anything => true,
-            _ if bug::is_on(Bug::RegisterIgnoresContext) => true,
-            Expected::NoValue(_) if bug::is_on(Bug::PutIfAbsentIgnoresTtl) => {
-                self.live().is_none_or(|version| version.expires != 0)
-            }
             Expected::NoValue(_) => self.live().is_none(),
             Expected::Version(context) => *context == self.value.seen_value().context,
         }
@@ -247,7 +238,7 @@ impl Round {
         expires: u64,
         sum: Option<i64>,
     ) -> Decision {
-        let stamp = stamp.filter(|_| !bug::is_on(Bug::ClockBelowStamp)).unwrap_or(0);
+        let stamp = stamp.unwrap_or(0);
         let clock = hlc::next(self.rules.wall_ms, [change.seen_clock]).max(self.clock().max(stamp).saturating_add(1));
         let op_id = if self.rules.may_mark_locks && self.locks(change) { change.op_id.of_lock() } else { change.op_id };
         let version = Version { dot: self.ballot.dot(), op_id, clock, expires, content };

@@ -20,7 +20,6 @@ use super::{
     proposal::{Change, Decision, Mutation, Round},
 };
 use crate::{
-    bug::{self, Bug},
     hlc,
     ident::StoreKey,
     layout::View,
@@ -110,15 +109,11 @@ impl Registers {
     /// Whether this node's last round of a key was a read's, so that another would hardly help an owner that still lags.
     pub(in crate::coordinator) fn has_tried_repair(&self, store_key: &StoreKey, view: &View) -> bool {
         self.leads.get(store_key).is_some_and(|lead| lead.is_repair && lead.view == *view)
-            && !bug::is_on(Bug::LaggingOwnerForcesRound)
     }
 
     /// The proposer ID for a new prepare request. Each request gets a fresh one: this coordinator may not know the
     /// highest ballot that its earlier proposers reached, and a ballot must identify a single value.
     pub(in crate::coordinator) fn next_proposer(&mut self, coordinator: u64) -> u64 {
-        if bug::is_on(Bug::RegisterBallotRepeated) {
-            return coordinator;
-        }
         let mut seed = [0; 16];
         seed[..8].copy_from_slice(&coordinator.to_le_bytes());
         seed[8..].copy_from_slice(&self.next_serial().to_le_bytes());
@@ -181,8 +176,7 @@ impl Registers {
                     // A touch is answered like a read, but it has changed the proposal.
                     let is_touch =
                         queued.change.as_ref().is_some_and(|change| matches!(change.mutation, Mutation::Touch));
-                    queued.is_in_doubt |=
-                        matches!(decision, Decision::Applied { .. }) || is_touch && !bug::is_on(Bug::TouchHidesDoubt);
+                    queued.is_in_doubt |= matches!(decision, Decision::Applied { .. }) || is_touch;
                     decisions.push((*place, decision));
                 }
                 None if deferred == DEFERRED_MAX => break,
@@ -244,7 +238,7 @@ impl Registers {
     /// Removes and returns the lead on a register, if there is one under this view; the acceptors of another view have
     /// promised nothing. If the caller's round succeeds, it obtains the next lead.
     pub(in crate::coordinator) fn take_lead(&mut self, store_key: &StoreKey, view: &View) -> Option<Lead> {
-        self.remove(store_key).filter(|lead| lead.view == *view || bug::is_on(Bug::RegisterLeadKeptAcrossViews))
+        self.remove(store_key).filter(|lead| lead.view == *view)
     }
 
     fn remove(&mut self, store_key: &StoreKey) -> Option<Lead> {
@@ -260,7 +254,6 @@ mod tests {
 
     use super::{Change, LEAD_BYTES_MAX, Lead, Mutation, Registers, Round};
     use crate::{
-        bug::{Bug, assert_noticed},
         coordinator::strong::proposal::Rules,
         ident::{OpId, StoreKey},
         layout::View,
@@ -277,14 +270,12 @@ mod tests {
 
     #[test]
     fn a_proposed_touch_is_in_doubt_and_a_read_is_not() {
-        assert_noticed(Bug::TouchHidesDoubt, || {
-            let mut registers = Registers::default();
-            let touch = Change { mutation: Mutation::Touch, op_id: OpId::NONE, seen_clock: 0, expires: 1 };
-            let places = [Some(touch), None].map(|change| registers.join(KEY, 0, change, 0, Tick(10)));
-            let rules = Rules { wall_ms: 0, may_open_lanes: true, may_mark_locks: true, lanes_max: 1, is_chosen: true };
-            registers.fill(KEY, &mut Round::new(&Object::new(), Ballot::default().next(1), rules), Tick(0));
-            assert_eq!(places.map(|place| registers.leave(KEY, place)), [true, false]);
-        });
+        let mut registers = Registers::default();
+        let touch = Change { mutation: Mutation::Touch, op_id: OpId::NONE, seen_clock: 0, expires: 1 };
+        let places = [Some(touch), None].map(|change| registers.join(KEY, 0, change, 0, Tick(10)));
+        let rules = Rules { wall_ms: 0, may_open_lanes: true, may_mark_locks: true, lanes_max: 1, is_chosen: true };
+        registers.fill(KEY, &mut Round::new(&Object::new(), Ballot::default().next(1), rules), Tick(0));
+        assert_eq!(places.map(|place| registers.leave(KEY, place)), [true, false]);
     }
 
     #[test]
@@ -309,11 +300,6 @@ mod tests {
         assert!(registers.take_lead(&KEY, &View { hi: 2, ..VIEW }).is_none());
         registers.lead(KEY, lead(9));
         assert!(registers.take_lead(&KEY, &VIEW).is_some() && registers.take_lead(&KEY, &VIEW).is_none());
-    }
-
-    #[test]
-    fn a_lead_that_is_kept_across_views_is_noticed() {
-        assert_noticed(Bug::RegisterLeadKeptAcrossViews, a_lead_holds_under_its_view_alone);
     }
 
     #[test]

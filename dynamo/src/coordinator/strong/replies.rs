@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::proposal::{Change, Decision, Expected, Mutation};
 use crate::{
-    bug::{self, Bug},
     coordinator::{
         reads::get::show,
         state::{OperationState, Shared},
@@ -67,7 +66,7 @@ pub(in crate::coordinator) fn outcome(
             failure
         }
         Decision::Invalid(failure) => failure,
-        Decision::Refused(Some(stale)) if !is_in_doubt || bug::is_on(Bug::ProposerHidesDoubt) => stale_stamp(stale),
+        Decision::Refused(Some(stale)) if !is_in_doubt => stale_stamp(stale),
         Decision::Refused(Some(stale)) => stale_stamp(stale).after_another(),
         Decision::Refused(None) => Failure { retryable: false, ..uncertain() },
     };

@@ -190,20 +190,18 @@ fn what_does_not_fit_beside_others_is_asked_for_again() {
 
 #[test]
 fn a_clients_puts_of_one_key_are_written_in_order_whichever_catches_up_first() {
-    crate::bug::assert_noticed(crate::bug::Bug::CatchUpReordersPuts, || {
-        let mut desk = TestCoordinator::new(3, 3);
-        let [first, second, third] = [1, 2, 3].map(|sequence| {
-            let mut put = put_of("v", Basis::Local);
-            put.set_op_id(OpId { client: 9, sequence });
-            desk.ask(Level::Quorum, put);
-            (desk.local_read(), desk.digest_at(1))
-        });
-        for (local, other) in [third, second] {
-            desk.answer_local(local, ReplicaReply::Absent);
-            desk.answer(other, ReplicaReply::Absent);
-        }
-        // A put that fails does not hold up the others.
-        desk.answer_local(first.0, ReplicaReply::Corrupt);
-        assert_eq!([(); 2].map(|()| desk.local_write().1.op_id.sequence), [2, 3]);
+    let mut desk = TestCoordinator::new(3, 3);
+    let [first, second, third] = [1, 2, 3].map(|sequence| {
+        let mut put = put_of("v", Basis::Local);
+        put.set_op_id(OpId { client: 9, sequence });
+        desk.ask(Level::Quorum, put);
+        (desk.local_read(), desk.digest_at(1))
     });
+    for (local, other) in [third, second] {
+        desk.answer_local(local, ReplicaReply::Absent);
+        desk.answer(other, ReplicaReply::Absent);
+    }
+    // A put that fails does not hold up the others.
+    desk.answer_local(first.0, ReplicaReply::Corrupt);
+    assert_eq!([(); 2].map(|()| desk.local_write().1.op_id.sequence), [2, 3]);
 }

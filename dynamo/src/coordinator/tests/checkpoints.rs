@@ -5,7 +5,6 @@ use alloc::boxed::Box;
 
 use super::*;
 use crate::{
-    bug::{Bug, assert_noticed},
     crdt::{
         Kind,
         retention::{Checkpoint, Retained, Retention},
@@ -117,12 +116,10 @@ fn a_ring_of_owners_needs_no_poll() {
 
 #[test]
 fn attempts_are_kept_for_as_long_as_a_fallback_has_a_hint() {
-    assert_noticed(Bug::CheckpointIgnoresHandoff, || {
-        let mut desk = with_fallbacks(1);
-        assert!(!desk.forgets_within(10 * MINUTE_MS, hint));
-        assert!(!desk.forgets_within(MINUTE_MS, |_, _| ReplicaReply::Corrupt));
-        assert!(desk.forgets_within(10_000, nothing));
-    });
+    let mut desk = with_fallbacks(1);
+    assert!(!desk.forgets_within(10 * MINUTE_MS, hint));
+    assert!(!desk.forgets_within(MINUTE_MS, |_, _| ReplicaReply::Corrupt));
+    assert!(desk.forgets_within(10_000, nothing));
 }
 
 #[test]
@@ -201,25 +198,22 @@ fn an_unanswered_poll_is_replaced() {
 
 #[test]
 fn attempts_are_kept_until_a_former_owner_has_handed_over() {
-    assert_noticed(Bug::CheckpointIgnoresFormerOwners, || {
-        let former_owner = |reply: ReplicaReply| {
-            move |node, request: &ReplicaRequest| match (node, &request.action) {
-                (2, ReplicaAction::Digest) => reply.clone(),
-                _ => ReplicaReply::Absent,
-            }
-        };
-        let view = View { prefix: 0, bits: 0, lo: 5, hi: 5 };
-        let unknown: ReplicaReply = check_read(None, &address().store_key, &view).unwrap_err().into();
-        let behind = ReplicaReply::Failed(Failure::new(ErrorCode::StaleView, "an older layout"));
-        for (state, done) in [(MemberState::Active, ReplicaReply::Stale(view)), (MemberState::Leaving, unknown.clone())]
-        {
-            let mut desk = after_a_move(state);
-            for reply in [ReplicaReply::Digest(1), behind.clone(), ReplicaReply::Stale(View { hi: 6, ..view })] {
-                assert!(!desk.forgets_within(2 * MINUTE_MS, former_owner(reply)));
-            }
-            assert!(desk.forgets_within(10_000, former_owner(done)));
+    let former_owner = |reply: ReplicaReply| {
+        move |node, request: &ReplicaRequest| match (node, &request.action) {
+            (2, ReplicaAction::Digest) => reply.clone(),
+            _ => ReplicaReply::Absent,
         }
-    });
+    };
+    let view = View { prefix: 0, bits: 0, lo: 5, hi: 5 };
+    let unknown: ReplicaReply = check_read(None, &address().store_key, &view).unwrap_err().into();
+    let behind = ReplicaReply::Failed(Failure::new(ErrorCode::StaleView, "an older layout"));
+    for (state, done) in [(MemberState::Active, ReplicaReply::Stale(view)), (MemberState::Leaving, unknown.clone())] {
+        let mut desk = after_a_move(state);
+        for reply in [ReplicaReply::Digest(1), behind.clone(), ReplicaReply::Stale(View { hi: 6, ..view })] {
+            assert!(!desk.forgets_within(2 * MINUTE_MS, former_owner(reply)));
+        }
+        assert!(desk.forgets_within(10_000, former_owner(done)));
+    }
 }
 
 #[test]

@@ -50,23 +50,21 @@ fn put_with_one_copy(desk: &mut TestCoordinator, holder: u16, epoch: u64, has_co
 
 #[test]
 fn a_write_is_acknowledged_once_the_witness_has_it_or_its_successor() {
-    assert_noticed(Bug::WitnessHasAnyRecord, || {
-        for has_context in [true, false] {
-            for object in [written(1, "v"), overwritten(&written(1, "v"), 1, value("next"))] {
-                let mut desk = distant(2);
-                put_with_one_copy(&mut desk, 0, 4, has_context);
-                for held in [written(7, "older"), object] {
-                    assert!(!desk.has_reply());
-                    let read = desk.local_read();
-                    desk.answer(read, ReplicaReply::Record(record_of(&held)));
-                    desk.pass(1);
-                }
-                let Receipt { answered, need, durable, .. } = desk.reply().receipt;
-                assert_eq!((answered, need, durable), (vec![NodeIndex(0), NodeIndex(2)], 2, 2));
-                assert!(desk.is_done());
+    for has_context in [true, false] {
+        for object in [written(1, "v"), overwritten(&written(1, "v"), 1, value("next"))] {
+            let mut desk = distant(2);
+            put_with_one_copy(&mut desk, 0, 4, has_context);
+            for held in [written(7, "older"), object] {
+                assert!(!desk.has_reply());
+                let read = desk.local_read();
+                desk.answer(read, ReplicaReply::Record(record_of(&held)));
+                desk.pass(1);
             }
+            let Receipt { answered, need, durable, .. } = desk.reply().receipt;
+            assert_eq!((answered, need, durable), (vec![NodeIndex(0), NodeIndex(2)], 2, 2));
+            assert!(desk.is_done());
         }
-    });
+    }
 }
 
 #[test]
@@ -78,27 +76,25 @@ fn a_node_that_is_no_owner_forwards_a_write_with_its_real_w() {
 
 #[test]
 fn only_an_overwritten_write_is_announced_at_its_witness() {
-    assert_noticed(Bug::WitnessSkipsAnnouncement, || {
-        for is_overwritten in [false, true] {
-            let (mut desk, own) = (distant(2), written(1, "v"));
-            desk.coordinator.shared.config.has_fences = true;
-            put_with_one_copy(&mut desk, 0, 4, true);
-            let held = if is_overwritten { overwritten(&own, 1, value("next")) } else { own };
-            let (read, reply) = (desk.local_read(), ReplicaReply::Record(record_of(&held)));
-            desk.answer(read, reply.clone());
-            if is_overwritten {
-                assert!(!desk.has_reply());
-                let call = desk.take(|effect| match effect {
-                    Effect::LocalRead { call, operation } if matches!(operation.action, ReplicaAction::Witness(_)) => {
-                        Some(*call)
-                    }
-                    _ => None,
-                });
-                desk.answer(call, reply);
-            }
-            assert_eq!(desk.reply().receipt.durable, 2);
+    for is_overwritten in [false, true] {
+        let (mut desk, own) = (distant(2), written(1, "v"));
+        desk.coordinator.shared.config.has_fences = true;
+        put_with_one_copy(&mut desk, 0, 4, true);
+        let held = if is_overwritten { overwritten(&own, 1, value("next")) } else { own };
+        let (read, reply) = (desk.local_read(), ReplicaReply::Record(record_of(&held)));
+        desk.answer(read, reply.clone());
+        if is_overwritten {
+            assert!(!desk.has_reply());
+            let call = desk.take(|effect| match effect {
+                Effect::LocalRead { call, operation } if matches!(operation.action, ReplicaAction::Witness(_)) => {
+                    Some(*call)
+                }
+                _ => None,
+            });
+            desk.answer(call, reply);
         }
-    });
+        assert_eq!(desk.reply().receipt.durable, 2);
+    }
 }
 
 #[test]

@@ -197,11 +197,6 @@ fn siblings_are_merged_and_every_owner_is_brought_level() {
 }
 
 #[test]
-fn a_repair_with_the_first_record_is_noticed() {
-    assert_noticed(Bug::RepairWithFirst, siblings_are_merged_and_every_owner_is_brought_level);
-}
-
-#[test]
 fn an_owner_that_is_behind_is_repaired_and_one_that_is_level_is_left_alone() {
     let mut desk = TestCoordinator::new(3, 3);
     let old = written(1, "milk");

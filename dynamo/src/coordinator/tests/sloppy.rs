@@ -543,34 +543,30 @@ fn a_force_removed_node_does_not_coordinate_as_a_fallback() {
 
 #[test]
 fn a_node_that_is_not_a_custodian_only_forwards() {
-    assert_noticed(Bug::OutsiderRepairs, || {
-        let [custodian, outsider] = fallbacks(&[])[..] else { panic!("there are two fallbacks") };
-        for action in [Action::Get { without_values: false }, put_of("v", Basis::Local)] {
-            let mut desk = desk_without(outsider, 0..3);
-            desk.coordinator.set_custody(Custody { fallbacks: Some(1) });
-            desk.ask(Level::Available, action.clone());
-            let (call, to) = desk.forwarded();
-            desk.step(Input::Forwarded { call, result: Err(super::super::ForwardFailed { sent: false }) });
-            assert_eq!((to, desk.failure().code), (custodian, ErrorCode::Unavailable));
-            desk.ask_with_hops(1, at(Level::Available), action);
-            assert_eq!(desk.failure().code, ErrorCode::StaleView);
-            assert!(desk.is_done());
-        }
-    });
+    let [custodian, outsider] = fallbacks(&[])[..] else { panic!("there are two fallbacks") };
+    for action in [Action::Get { without_values: false }, put_of("v", Basis::Local)] {
+        let mut desk = desk_without(outsider, 0..3);
+        desk.coordinator.set_custody(Custody { fallbacks: Some(1) });
+        desk.ask(Level::Available, action.clone());
+        let (call, to) = desk.forwarded();
+        desk.step(Input::Forwarded { call, result: Err(super::super::ForwardFailed { sent: false }) });
+        assert_eq!((to, desk.failure().code), (custodian, ErrorCode::Unavailable));
+        desk.ask_with_hops(1, at(Level::Available), action);
+        assert_eq!(desk.failure().code, ErrorCode::StaleView);
+        assert!(desk.is_done());
+    }
 }
 
 #[test]
 fn an_unreachable_custodian_is_replaced_only_when_custodians_are_off() {
-    assert_noticed(Bug::OutsiderKeepsHint, || {
-        let [custodian, outsider] = fallbacks(&[])[..] else { panic!("there are two fallbacks") };
-        let mut desk = desk_without(0, [1, 2, custodian]);
-        desk.coordinator.set_custody(Custody { fallbacks: Some(1) });
-        desk.put(Level::Available);
-        assert_eq!(desk.failure().code, ErrorCode::Unavailable);
-        desk.coordinator.set_custody(Custody::OFF);
-        desk.put_and_mint(Level::Available);
-        assert_eq!(desk.hint_at(outsider).1, id(1));
-    });
+    let [custodian, outsider] = fallbacks(&[])[..] else { panic!("there are two fallbacks") };
+    let mut desk = desk_without(0, [1, 2, custodian]);
+    desk.coordinator.set_custody(Custody { fallbacks: Some(1) });
+    desk.put(Level::Available);
+    assert_eq!(desk.failure().code, ErrorCode::Unavailable);
+    desk.coordinator.set_custody(Custody::OFF);
+    desk.put_and_mint(Level::Available);
+    assert_eq!(desk.hint_at(outsider).1, id(1));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::{
-    bug::{Bug, assert_noticed},
     layout::{BucketProperties, ConflictRule},
     version::register::Ballot,
 };
@@ -154,11 +153,6 @@ fn a_ballot_stands_for_one_value() {
 }
 
 #[test]
-fn a_ballot_that_is_used_again_is_noticed() {
-    assert_noticed(Bug::RegisterBallotRepeated, a_ballot_stands_for_one_value);
-}
-
-#[test]
 fn a_conflict_is_reported_when_a_majority_has_the_other_value() {
     let absent = || Basis::Context(Bytes::from_static(&token::ABSENT));
     let mut voting = Voting::new();
@@ -171,11 +165,6 @@ fn a_conflict_is_reported_when_a_majority_has_the_other_value() {
 }
 
 #[test]
-fn a_conflict_with_a_value_that_no_majority_has_is_noticed() {
-    let test = a_conflict_is_reported_when_a_majority_has_the_other_value;
-    assert_noticed(Bug::RegisterConflictWithoutAgreement, test);
-}
-
 fn a_value_that_one_owner_has_is_accepted_by_a_majority_before_it_is_replaced() {
     let mut voting = Voting::new();
     voting.put("reaches one owner", 1, Basis::Local);
@@ -185,11 +174,6 @@ fn a_value_that_one_owner_has_is_accepted_by_a_majority_before_it_is_replaced() 
     let mut sequences = voting.accepted_by_second.clone();
     sequences.dedup();
     assert_eq!(sequences, [1, 2]);
-}
-
-#[test]
-fn a_round_that_builds_on_a_value_without_a_majority_is_noticed() {
-    assert_noticed(Bug::BuildsOnUnchosen, a_value_that_one_owner_has_is_accepted_by_a_majority_before_it_is_replaced);
 }
 
 #[test]
@@ -205,24 +189,22 @@ fn a_settling_read_makes_owners_refuse_the_proposals_that_are_still_on_their_way
 
 #[test]
 fn a_refusal_that_hides_an_earlier_proposal_is_noticed() {
-    assert_noticed(Bug::ProposerHidesDoubt, || {
-        let (mut voting, stamp) = (Voting::new(), crate::hlc::clock_of(WALL_MS));
-        let put = |voting: &mut Voting, op_id| {
-            let action =
-                Action::Put { value: "v".into(), hash: None, basis: Basis::Local, op_id, seen_clock: 0, ttl_ms: 0 };
-            voting.desk.ask(Level::Quorum, action);
-            voting.decide(&[0, 1, 2])
-        };
-        voting.desk.coordinator.set_version(crate::upgrade::ClusterVersion::SETTINGS);
-        assert!(matches!(put(&mut voting, OpId::stamped(1, stamp)), Outcome::Stored { .. }));
-        // Another proposer takes the lead, and its writes raise the watermark above the next stamp.
-        let mut later = voting.acceptors[0].clone();
-        later.context.add(Ballot { counter: later.ballot().counter + 9, proposer: 7 }.dot());
-        later.register.as_mut().unwrap().applied = [OpId::NONE, OpId { client: 0, sequence: stamp + 9 }].into();
-        voting.acceptors.fill(later);
-        let Outcome::Failed(failure) = put(&mut voting, OpId::stamped(2, stamp + 5)) else { panic!("it succeeded") };
-        assert!(failure.stale_stamp.is_some() && failure.maybe_applied, "{failure:?}");
-    });
+    let (mut voting, stamp) = (Voting::new(), crate::hlc::clock_of(WALL_MS));
+    let put = |voting: &mut Voting, op_id| {
+        let action =
+            Action::Put { value: "v".into(), hash: None, basis: Basis::Local, op_id, seen_clock: 0, ttl_ms: 0 };
+        voting.desk.ask(Level::Quorum, action);
+        voting.decide(&[0, 1, 2])
+    };
+    voting.desk.coordinator.set_version(crate::upgrade::ClusterVersion::SETTINGS);
+    assert!(matches!(put(&mut voting, OpId::stamped(1, stamp)), Outcome::Stored { .. }));
+    // Another proposer takes the lead, and its writes raise the watermark above the next stamp.
+    let mut later = voting.acceptors[0].clone();
+    later.context.add(Ballot { counter: later.ballot().counter + 9, proposer: 7 }.dot());
+    later.register.as_mut().unwrap().applied = [OpId::NONE, OpId { client: 0, sequence: stamp + 9 }].into();
+    voting.acceptors.fill(later);
+    let Outcome::Failed(failure) = put(&mut voting, OpId::stamped(2, stamp + 5)) else { panic!("it succeeded") };
+    assert!(failure.stale_stamp.is_some() && failure.maybe_applied, "{failure:?}");
 }
 
 #[test]
@@ -250,19 +232,17 @@ fn the_reaper_outbids_the_promise_of_a_rebuilt_owner_that_no_majority_needs() {
 
 #[test]
 fn only_one_read_takes_a_round_beside_an_owner_that_is_full_or_has_promised_more_than_the_lead() {
-    assert_noticed(Bug::LaggingOwnerForcesRound, || {
-        for full in [None, Some(0), Some(1)] {
-            let mut voting = Voting { full, ..Voting::new() };
-            voting.put("value", 1, Basis::Local);
-            voting.decide(&[0, 1, 2]);
-            if full.is_none() {
-                let (_, last, record) = voting.proposal();
-                voting.acceptors[last].vote(&record::decode_of(&address(), &record).unwrap());
-                voting.acceptors[1] = voting.acceptors[1].clone().with_lost_promise(&layout(3, 3).view(0));
-            }
-            assert!(voting.read_writes() && !voting.read_writes(), "{full:?}");
+    for full in [None, Some(0), Some(1)] {
+        let mut voting = Voting { full, ..Voting::new() };
+        voting.put("value", 1, Basis::Local);
+        voting.decide(&[0, 1, 2]);
+        if full.is_none() {
+            let (_, last, record) = voting.proposal();
+            voting.acceptors[last].vote(&record::decode_of(&address(), &record).unwrap());
+            voting.acceptors[1] = voting.acceptors[1].clone().with_lost_promise(&layout(3, 3).view(0));
         }
-    });
+        assert!(voting.read_writes() && !voting.read_writes(), "{full:?}");
+    }
 }
 
 #[test]

@@ -106,19 +106,13 @@ impl Shared {
 
     /// Whether another node may have coordinated a write of the key that has not reached this one.
     pub(in crate::coordinator) fn may_have_missed_writes(&self, state: &OperationState) -> bool {
-        let is_stand_in = self.usual_coordinator(state).is_some() && !bug::is_on(Bug::StandInTrustsItself);
+        let is_stand_in = self.usual_coordinator(state).is_some();
         let is_behind = |node: NodeIndex| self.absences.behind.contains_key(&node);
         let was_away = state.attempt.catches_up
             || self.now < self.absences.avoided_until
             || !self.absences.behind.is_empty()
                 && state.route.owners().iter().any(|at| is_behind(state.route.node(at)));
         is_stand_in || was_away && !bug::is_on(Bug::ReturnedOwnerTrustsItself) || self.disks.was_avoided(self.now)
-    }
-
-    /// Failpoints: a put does not catch up afterward either.
-    pub(in crate::coordinator) fn trusts_itself(&self, state: &OperationState) -> bool {
-        bug::is_on(Bug::ReturnedOwnerTrustsItself)
-            || bug::is_on(Bug::StandInTrustsItself) && self.usual_coordinator(state).is_some()
     }
 
     /// Whether a write may be a retry although its client has not flagged it as one.

@@ -14,7 +14,6 @@ use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
-    bug::{self, Bug},
     coordinator::{
         call::Ask,
         effects::{Effect, PeerCallResult},
@@ -271,7 +270,7 @@ impl CatchUpStage {
     /// A put that has not caught up may try again: an owner can return in time to acknowledge it.
     fn write(&self) -> Transition {
         let mut write = Box::new(self.write.clone());
-        write.fencing.may_catch_up_later &= !write.fencing.is_caught_up && !bug::is_on(Bug::AbandonedCatchUpCounts);
+        write.fencing.may_catch_up_later &= !write.fencing.is_caught_up;
         Transition::Write(write)
     }
 

@@ -4,7 +4,6 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 
 use crate::{
-    bug::{self, Bug},
     coordinator::{
         Coordinator,
         call::Ask,
@@ -127,7 +126,7 @@ impl Shared {
                 holders.push(Holder::Fallback(node));
             }
             // It may have been an owner under a layout that this node does not have.
-            if !owns(newest, node) && !bug::is_on(Bug::CheckpointIgnoresFormerOwners) {
+            if !owns(newest, node) {
                 holders.push(Holder::FormerOwner(node));
             }
         }

@@ -15,7 +15,6 @@ use crate::{
         effects::{Effect, PeerCallResult},
         failure::{self, FailureReason, QuorumFailure, is_final, reason},
         reads::get::touch_reply,
-        route::Route,
         state::{OperationState, Shared, Transition},
     },
     crdt::retention::Checkpoint,
@@ -249,8 +248,6 @@ impl WriteStage {
                 self.has_siblings = true;
                 WriteAnswer::Durable
             }
-            PeerCallResult::Answered(_) if is_fallback && bug::is_on(Bug::CountRefusedHint) => WriteAnswer::Durable,
-            PeerCallResult::Answered(ReplicaReply::Stale(_)) if bug::is_on(Bug::CountOtherView) => WriteAnswer::Durable,
             PeerCallResult::Answered(ReplicaReply::Stale(view)) if self.may_restart(replica, &view, state, shared) => {
                 return Transition::Restart;
             }
@@ -336,7 +333,7 @@ impl WriteStage {
             return Transition::End;
         }
         let is_complete = self.version.is_some() && !(self.has_siblings && state.may_catch_up_later);
-        if (self.tally.is_durable() || bug::is_on(Bug::SucceedAtDeadline)) && is_complete {
+        if self.tally.is_durable() && is_complete {
             self.acknowledge(state, shared);
             self.leave_hints(state, shared);
             return Transition::End;
@@ -617,15 +614,6 @@ impl WriteStage {
     /// Takes the minted version out of a write that restarts.
     pub(in crate::coordinator) fn take_minted(&mut self) -> Option<MintedWrite> {
         Some(MintedWrite { record: self.record.take()?, version: self.version.take()?, kind: self.kind })
-    }
-
-    /// A failpoint: counts what was acknowledged under the old view.
-    pub(in crate::coordinator) fn keep(&mut self, before: &Self, previous_route: &Route, state: &OperationState) {
-        for replica in
-            before.tally.durable().iter().filter_map(|replica| state.route.find(previous_route.node(replica)))
-        {
-            self.tally.on_reply(replica, state.route.view, WriteAnswer::Durable);
-        }
     }
 }
 

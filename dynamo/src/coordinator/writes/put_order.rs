@@ -5,7 +5,6 @@
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 use crate::{
-    bug::{self, Bug},
     coordinator::stage::{PendingOperation, Stage},
     ident::StoreKey,
     operation::{Action, Basis},
@@ -46,7 +45,7 @@ impl Position {
         };
         let level = operation.consistency.level.map(|level| level as u8);
         let pipeline = Pipeline { client: op_id.client, key: operation.address.store_key, level };
-        let is_ordered = !op_id.is_none() && !bug::is_on(Bug::CatchUpReordersPuts);
+        let is_ordered = !op_id.is_none();
         is_ordered.then(|| Self { pipeline, sequence: op_id.sequence, slot: state.calls.slot() })
     }
 }

@@ -157,7 +157,7 @@ impl WitnessRead {
             PeerCallResult::Answered(_) | PeerCallResult::NotSent | PeerCallResult::Unanswered => None,
         };
         let Some(object) = object else { return Transition::Restart };
-        if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
+        if !self.is_in(&object, &state.operation.action) {
             return Transition::Wait;
         }
         // The coordinator has replied before it could learn that it had missed a write. Each retry adds a pin, so only
@@ -168,7 +168,7 @@ impl WitnessRead {
         if state.may_mint_again(shared) && object.reveals_missed_write() && is_latest && !is_contended {
             return Transition::Restart;
         }
-        if shared.config.has_fences && self.overwritten.is_none() && !bug::is_on(Bug::WitnessSkipsAnnouncement) {
+        if shared.config.has_fences && self.overwritten.is_none() {
             self.overwritten = self.missing_from(&object, &state.operation.action);
             if self.overwritten.is_some() {
                 return self.read(state, shared);

@@ -1,9 +1,7 @@
 //! Tests for when a counter, set or map discards its deduplication entries, and how it treats a retry that arrives
 //! afterward.
 
-use super::{
-    Attempt, Bounds, Bug, Change, Failure, Kind, OpId, Replica, Retention, add, assert_noticed, lane, replicas,
-};
+use super::{Attempt, Bounds, Change, Failure, Kind, OpId, Replica, Retention, add, lane, replicas};
 use crate::{crdt::retention::Retained, hlc::clock_of, ident::idempotency::IdempotencyKey, operation::ErrorCode};
 
 /// The time of all first attempts.
@@ -57,18 +55,14 @@ impl Replica {
 
 #[test]
 fn retries_count_once_however_long_an_owner_is_away() {
-    for bug in [Bug::AttemptsForgottenByCount, Bug::AttemptsForgottenByAge] {
-        assert_noticed(bug, || {
-            let [mut a, mut b] = replicas(FEW);
-            a.serve(40, false);
-            b.serve(40, true);
-            for replica in [&mut a, &mut b] {
-                replica.send(86_400_000, OpId::NONE, false, current()).unwrap();
-            }
-            a.hear(&b);
-            assert_eq!(a.total(), 40);
-        });
+    let [mut a, mut b] = replicas(FEW);
+    a.serve(40, false);
+    b.serve(40, true);
+    for replica in [&mut a, &mut b] {
+        replica.send(86_400_000, OpId::NONE, false, current()).unwrap();
     }
+    a.hear(&b);
+    assert_eq!(a.total(), 40);
 }
 
 #[test]
@@ -87,22 +81,20 @@ fn any_owner_forgets_settled_attempts_after_the_window() {
 
 #[test]
 fn a_retry_that_may_be_forgotten_is_refused_and_nothing_else_is() {
-    assert_noticed(Bug::ForgottenRetryApplied, || {
-        for (clients, is_retry, confirmed) in [(41, false, 0), (9, false, 2), (9, true, 3)] {
-            let [mut a] = replicas(FEW);
-            a.serve(clients, is_retry);
-            a.confirm(11_000, confirmed, None);
-            let refusal = a.send(11_000, of_client(1), true, current()).unwrap_err();
-            assert!(refusal.maybe_applied && !refusal.retryable);
-            a.send(11_000, of_client(clients), true, current()).unwrap();
-            assert_eq!(a.total(), clients as i64);
+    for (clients, is_retry, confirmed) in [(41, false, 0), (9, false, 2), (9, true, 3)] {
+        let [mut a] = replicas(FEW);
+        a.serve(clients, is_retry);
+        a.confirm(11_000, confirmed, None);
+        let refusal = a.send(11_000, of_client(1), true, current()).unwrap_err();
+        assert!(refusal.maybe_applied && !refusal.retryable);
+        a.send(11_000, of_client(clients), true, current()).unwrap();
+        assert_eq!(a.total(), clients as i64);
 
-            a.send(11_000, of_client(100), false, current()).unwrap();
-            a.send(11_000, of_client(101), true, Retention { since: clock_of(START_MS + 2_000), ..current() }).unwrap();
-            a.send(11_000, of_client(102), true, Retention::default()).unwrap();
-            assert_eq!(a.total(), clients as i64 + 3);
-        }
-    });
+        a.send(11_000, of_client(100), false, current()).unwrap();
+        a.send(11_000, of_client(101), true, Retention { since: clock_of(START_MS + 2_000), ..current() }).unwrap();
+        a.send(11_000, of_client(102), true, Retention::default()).unwrap();
+        assert_eq!(a.total(), clients as i64 + 3);
+    }
 }
 
 #[test]
@@ -216,20 +208,18 @@ fn attempts_keep_aging_after_a_fast_clock_is_corrected() {
 
 #[test]
 fn the_latest_attempts_are_kept_whichever_clocks_dated_them() {
-    assert_noticed(Bug::StateTimeGoesBack, || {
-        for clocks in [[0, YEAR_MS, 0], [YEAR_MS, 0, 0], [YEAR_MS, 0, YEAR_MS], [2 * YEAR_MS, YEAR_MS, 0]] {
-            for (is_retry, kept) in [(false, FEW.marks as u64), (true, FEW.settled_notes as u64)] {
-                let [mut a] = replicas(FEW);
-                for (client, after_ms) in (1..=60).zip(clocks.into_iter().cycle()) {
-                    a.send(after_ms, of_client(client), is_retry, Retention::default()).unwrap();
-                    a.confirm(after_ms, 3, None);
-                    let mut latest = (1..=client).rev().take(kept as usize);
-                    assert!(latest.all(|client| a.state.has_operation(of_client(client))), "{clocks:?} {client}");
-                }
-                assert_eq!(a.total(), 60);
+    for clocks in [[0, YEAR_MS, 0], [YEAR_MS, 0, 0], [YEAR_MS, 0, YEAR_MS], [2 * YEAR_MS, YEAR_MS, 0]] {
+        for (is_retry, kept) in [(false, FEW.marks as u64), (true, FEW.settled_notes as u64)] {
+            let [mut a] = replicas(FEW);
+            for (client, after_ms) in (1..=60).zip(clocks.into_iter().cycle()) {
+                a.send(after_ms, of_client(client), is_retry, Retention::default()).unwrap();
+                a.confirm(after_ms, 3, None);
+                let mut latest = (1..=client).rev().take(kept as usize);
+                assert!(latest.all(|client| a.state.has_operation(of_client(client))), "{clocks:?} {client}");
             }
+            assert_eq!(a.total(), 60);
         }
-    });
+    }
 }
 
 #[test]

@@ -4,10 +4,7 @@
 use std::vec::Vec;
 
 use super::{Exchange, Owners, PEER, RoundSize, TaskStep, Tick, VIEW, address, record_by};
-use crate::{
-    bug::{Bug, assert_noticed},
-    exchange::WHOLE_PARTITION,
-};
+use crate::exchange::WHOLE_PARTITION;
 
 const KEYS: usize = 4_000;
 
@@ -17,14 +14,12 @@ fn in_sync() -> Owners {
 
 #[test]
 fn an_empty_replica_is_filled_in_bounded_pages_without_a_request_per_key() {
-    assert_noticed(Bug::StreamBuffersRange, || {
-        let mut owners = in_sync();
-        owners.here.clear();
-        assert_eq!(owners.sync(|_| {}).pulled, KEYS as u64);
-        assert_eq!(owners.here, owners.there);
-        assert_eq!((owners.pages.iter().sum(), owners.keys_listed, owners.operations), (KEYS, 0, 0));
-        assert!(owners.pages.len() < 20 && owners.pages.iter().all(|records| *records <= 256), "{:?}", owners.pages);
-    });
+    let mut owners = in_sync();
+    owners.here.clear();
+    assert_eq!(owners.sync(|_| {}).pulled, KEYS as u64);
+    assert_eq!(owners.here, owners.there);
+    assert_eq!((owners.pages.iter().sum(), owners.keys_listed, owners.operations), (KEYS, 0, 0));
+    assert!(owners.pages.len() < 20 && owners.pages.iter().all(|records| *records <= 256), "{:?}", owners.pages);
 }
 
 #[test]
@@ -48,14 +43,12 @@ fn each_record_goes_only_to_the_side_that_lacks_it_and_siblings_survive() {
 
 #[test]
 fn sparse_differences_in_most_leaves_cost_three_samples() {
-    assert_noticed(Bug::StreamNeverStops, || {
-        let mut owners = in_sync();
-        for number in (0..KEYS).step_by(10) {
-            owners.here.remove(&address(number).store_key);
-        }
-        assert_eq!(owners.sync(|_| {}).pulled, 400);
-        assert!(owners.pages.len() <= 3, "{:?}", owners.pages);
-    });
+    let mut owners = in_sync();
+    for number in (0..KEYS).step_by(10) {
+        owners.here.remove(&address(number).store_key);
+    }
+    assert_eq!(owners.sync(|_| {}).pulled, 400);
+    assert!(owners.pages.len() <= 3, "{:?}", owners.pages);
 }
 
 #[test]

@@ -136,48 +136,44 @@ fn an_entry_that_was_replaced_or_touched_since_the_sample_is_spared() {
 
 #[test]
 fn pressure_selects_deletes_only_in_caches() {
-    assert_noticed(Bug::PressureReapsDeletes, || {
-        let expired = object(&expiring(0, LONG_AGO_MS));
-        let mut stripped = expired.clone();
-        stripped.strip(clock_of(NOW_MS));
-        let plain = [object(&tombstone(0, LONG_AGO_MS)), expired, stripped, object(&expiring(0, NOW_MS))];
-        for (cache, has_expired, expected) in [
-            ("default", false, [true, true, true, false]),
-            ("other", true, [false, true, true, false]),
-            ("other", false, [false; 4]),
-        ] {
-            let full = vec!["def".to_string(), if has_expired { "def*" } else { "other*" }.to_string()];
-            let filter = filter(Scope::Pressure { caches: vec![cache.to_string()], full }, Purpose::Remove);
-            for objects in [plain.clone(), plain.clone().map(Object::into_register)] {
-                assert_eq!(objects.map(|it| filter.select(&key(0), &encode(&it)).is_some()), expected);
-            }
+    let expired = object(&expiring(0, LONG_AGO_MS));
+    let mut stripped = expired.clone();
+    stripped.strip(clock_of(NOW_MS));
+    let plain = [object(&tombstone(0, LONG_AGO_MS)), expired, stripped, object(&expiring(0, NOW_MS))];
+    for (cache, has_expired, expected) in [
+        ("default", false, [true, true, true, false]),
+        ("other", true, [false, true, true, false]),
+        ("other", false, [false; 4]),
+    ] {
+        let full = vec!["def".to_string(), if has_expired { "def*" } else { "other*" }.to_string()];
+        let filter = filter(Scope::Pressure { caches: vec![cache.to_string()], full }, Purpose::Remove);
+        for objects in [plain.clone(), plain.clone().map(Object::into_register)] {
+            assert_eq!(objects.map(|it| filter.select(&key(0), &encode(&it)).is_some()), expected);
         }
-    });
+    }
 }
 
 #[test]
 fn a_dead_strong_key_is_removed_only_after_a_majority_has_accepted_it() {
-    assert_noticed(Bug::ReapWithoutVotes, || {
-        let mut layout = Layout::round_robin(3, 2, 3);
-        let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
-        layout.buckets.insert("default".to_string(), strong);
-        for dead in [tombstone(0, LONG_AGO_MS), expiring(0, LONG_AGO_MS)] {
-            let mut register = object(&dead).into_register();
-            register.context.add(register.ballot().next(7).dot());
-            for voters in 0..8_u8 {
-                let mut ring = Ring::with_layout(layout.clone());
-                (1..20).for_each(|number| ring.store(number, tombstone(number, LONG_AGO_MS)));
-                for (at, node) in ring.nodes.iter_mut().enumerate() {
-                    register.register.as_mut().unwrap().is_accepted = voters & (1 << at) != 0;
-                    node.records.insert(key(0), encode(&register));
-                }
-                let settled = u64::from(voters.count_ones() < 2);
-                let tally = ring.audit(plan()).unwrap();
-                assert_eq!((tally.removed, tally.demoted), (20 - settled, settled));
-                assert_eq!((ring.audit(plan()).unwrap().removed, ring.copies(0)), (settled, 0));
+    let mut layout = Layout::round_robin(3, 2, 3);
+    let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+    layout.buckets.insert("default".to_string(), strong);
+    for dead in [tombstone(0, LONG_AGO_MS), expiring(0, LONG_AGO_MS)] {
+        let mut register = object(&dead).into_register();
+        register.context.add(register.ballot().next(7).dot());
+        for voters in 0..8_u8 {
+            let mut ring = Ring::with_layout(layout.clone());
+            (1..20).for_each(|number| ring.store(number, tombstone(number, LONG_AGO_MS)));
+            for (at, node) in ring.nodes.iter_mut().enumerate() {
+                register.register.as_mut().unwrap().is_accepted = voters & (1 << at) != 0;
+                node.records.insert(key(0), encode(&register));
             }
+            let settled = u64::from(voters.count_ones() < 2);
+            let tally = ring.audit(plan()).unwrap();
+            assert_eq!((tally.removed, tally.demoted), (20 - settled, settled));
+            assert_eq!((ring.audit(plan()).unwrap().removed, ring.copies(0)), (settled, 0));
         }
-    });
+    }
 }
 
 #[test]

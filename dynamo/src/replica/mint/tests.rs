@@ -149,7 +149,7 @@ fn check_history(seed: u64) {
 
 #[test]
 fn retried_writes_are_removed_exactly_by_the_writes_that_have_read_them() {
-    assert_noticed(Bug::RaisedClockRemovesDuplicate, || (0..HISTORIES).for_each(check_history));
+    (0..HISTORIES).for_each(check_history);
 }
 
 /// Write 2 has replaced write 1 at replica 0, which has pinned its last attempt. At replica 1, the opposite has happened.
@@ -163,12 +163,10 @@ fn cycle() -> Replicas {
 
 #[test]
 fn a_write_that_has_read_only_a_higher_fence_spends_no_pin() {
-    assert_noticed(Bug::UnreadPinSpent, || {
-        let mut replicas = cycle();
-        replicas.put(2, 3, MintBasis::Local, 1, hlc::clock_of(2_000));
-        replicas.put(0, 4, context_of(&replicas.objects[2]), 1, 0);
-        assert_eq!(operations(&replicas.converged()), [1, 4].into());
-    });
+    let mut replicas = cycle();
+    replicas.put(2, 3, MintBasis::Local, 1, hlc::clock_of(2_000));
+    replicas.put(0, 4, context_of(&replicas.objects[2]), 1, 0);
+    assert_eq!(operations(&replicas.converged()), [1, 4].into());
 }
 
 #[test]
@@ -231,14 +229,12 @@ fn a_touch_of_a_counter_keeps_a_retried_sibling() {
 
 #[test]
 fn a_third_attempt_does_not_revive_the_first() {
-    assert_noticed(Bug::RetryForgetsSpentPin, || {
-        let mut replicas = Replicas::new();
-        for (at, operation, after_ms) in [(2, 1, 0), (0, 1, 500), (0, 2, 0), (0, 1, 1_000)] {
-            replicas.put(at, operation, MintBasis::Local, 1, hlc::clock_of(after_ms));
-            replicas.objects[at].spent.clear();
-        }
-        assert_eq!(operations(&replicas.converged()), [2].into());
-    });
+    let mut replicas = Replicas::new();
+    for (at, operation, after_ms) in [(2, 1, 0), (0, 1, 500), (0, 2, 0), (0, 1, 1_000)] {
+        replicas.put(at, operation, MintBasis::Local, 1, hlc::clock_of(after_ms));
+        replicas.objects[at].spent.clear();
+    }
+    assert_eq!(operations(&replicas.converged()), [2].into());
 }
 
 #[test]

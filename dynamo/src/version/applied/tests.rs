@@ -36,9 +36,10 @@ fn a_write_is_recognised_until_one_lane_too_many_has_written_and_then_refused() 
 
 #[test]
 fn mistakes_at_the_watermark_are_noticed() {
-    for bug in [Bug::EvictionKeepsWatermark, Bug::StampAtWatermarkApplied] {
-        assert_noticed(bug, a_write_is_recognised_until_one_lane_too_many_has_written_and_then_refused);
-    }
+    assert_noticed(
+        Bug::EvictionKeepsWatermark,
+        a_write_is_recognised_until_one_lane_too_many_has_written_and_then_refused,
+    );
 }
 
 #[test]

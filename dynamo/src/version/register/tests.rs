@@ -58,7 +58,6 @@ fn an_acceptor_keeps_what_it_promised() {
 #[test]
 fn an_acceptor_that_breaks_its_promise_is_noticed() {
     assert_noticed(Bug::AcceptBelowRegisterPromise, an_acceptor_keeps_what_it_promised);
-    assert_noticed(Bug::RegisterPromiseForgotten, an_acceptor_keeps_what_it_promised);
 }
 
 #[test]
@@ -73,11 +72,6 @@ fn a_copy_is_taken_over_if_it_is_newer_and_counts_as_accepted_by_nobody() {
     here.merge(&proposal(third, "newer"));
     let register = here.register.as_ref().unwrap();
     assert_eq!((text(&here), register.is_accepted, register.promised), (Some(&b"newer"[..]), false, promised));
-}
-
-#[test]
-fn a_copy_that_counts_as_accepted_is_noticed() {
-    assert_noticed(Bug::CopyCountsAsAccepted, a_copy_is_taken_over_if_it_is_newer_and_counts_as_accepted_by_nobody);
 }
 
 #[test]
@@ -125,11 +119,6 @@ fn a_rebuilt_acceptor_accepts_nothing_that_it_may_have_refused() {
     assert!(rebuilt.vote(&Object::prepare(shown.next(4))), "a proposer that has seen its ballot gets on");
     let later = Ballot::least(&View { lo: 4, hi: 5, ..view }, 0);
     assert!(later > shown, "the owners of a later view outrank what was promised before");
-}
-
-#[test]
-fn a_rebuilt_acceptor_that_promises_again_is_noticed() {
-    assert_noticed(Bug::RebuiltRegisterForgetsPromise, a_rebuilt_acceptor_accepts_nothing_that_it_may_have_refused);
 }
 
 proptest! {

@@ -223,12 +223,10 @@ fn after_a_late_change(nodes: &[usize]) -> World {
 
 #[test]
 fn an_overwritten_change_that_is_delivered_late_is_noticed() {
-    assert_noticed(Bug::OverwrittenChangeDelivered, || {
-        let mut world = after_a_late_change(&[2]);
-        world.answer(&[2]);
-        assert_eq!(world.shown, [2]);
-        assert!(world.merger.is_idle() && !world.merger.is_incomplete());
-    });
+    let mut world = after_a_late_change(&[2]);
+    world.answer(&[2]);
+    assert_eq!(world.shown, [2]);
+    assert!(world.merger.is_idle() && !world.merger.is_incomplete());
 }
 
 #[test]
@@ -258,15 +256,13 @@ fn a_resumed_watch_does_not_deliver_the_old_copies_of_a_slow_replica() {
 
 #[test]
 fn votes_that_are_dropped_after_a_timeout_are_noticed() {
-    assert_noticed(Bug::VoteVoidByTimeout, || {
-        let mut world = World::new(3);
-        world.log(&[0], &version(1, 5));
-        world.wait(100 * SETTLE_AFTER_MS);
-        world.resume();
-        world.log(&[1], &version(1, 5));
-        world.wait(100 * SETTLE_AFTER_MS);
-        assert_eq!(world.shown, [1]);
-    });
+    let mut world = World::new(3);
+    world.log(&[0], &version(1, 5));
+    world.wait(100 * SETTLE_AFTER_MS);
+    world.resume();
+    world.log(&[1], &version(1, 5));
+    world.wait(100 * SETTLE_AFTER_MS);
+    assert_eq!(world.shown, [1]);
 }
 
 #[test]
@@ -418,17 +414,15 @@ fn a_gap_that_ends_when_the_connection_breaks_is_noticed() {
 
 #[test]
 fn a_gap_that_closes_while_a_write_is_in_flight_is_noticed() {
-    assert_noticed(Bug::GapClosedWhileWriting, || {
-        let mut world = World::new(3);
-        world.nodes[1].is_writing = true;
-        world.log(&[0], &version(1, 0));
-        world.crash(0);
-        world.poll();
-        world.log(&[1], &version(1, 0));
-        world.crash(1);
-        world.poll();
-        assert!(world.merger.is_incomplete());
-    });
+    let mut world = World::new(3);
+    world.nodes[1].is_writing = true;
+    world.log(&[0], &version(1, 0));
+    world.crash(0);
+    world.poll();
+    world.log(&[1], &version(1, 0));
+    world.crash(1);
+    world.poll();
+    assert!(world.merger.is_incomplete());
 }
 
 #[test]
@@ -466,12 +460,10 @@ fn remove_two(world: &mut World) {
 
 #[test]
 fn nodes_that_leave_without_a_gap_are_noticed() {
-    assert_noticed(Bug::LeaverLeavesNoGap, || {
-        let mut world = World::new(5);
-        remove_two(&mut world);
-        world.resume();
-        assert!(world.merger.is_incomplete());
-    });
+    let mut world = World::new(5);
+    remove_two(&mut world);
+    world.resume();
+    assert!(world.merger.is_incomplete());
 }
 
 #[test]

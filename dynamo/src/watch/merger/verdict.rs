@@ -6,7 +6,6 @@ use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::{Contact, Held, Merger, Place, ProbeResult, ProbeState};
 use crate::{
-    bug::{self, Bug},
     ident::StoreKey,
     version::{CausalContext, Dot},
 };
@@ -120,9 +119,6 @@ impl Merger {
         if !has_majority && self.awaits_votes(held) {
             return Verdict::Wait;
         }
-        if clock > self.delivered.horizon() && bug::is_on(Bug::VoteVoidByTimeout) {
-            return by_count;
-        }
         // Rival proposals that follow one version can have the same clock.
         let (found, change) = (self.probe_result(held), &held.change);
         let read = found.ok().and_then(|it| it.siblings.iter().find(|it| Some(&it.value) == change.value.as_ref()));
@@ -154,8 +150,7 @@ impl Merger {
     /// Whether a change may have a successor that was delivered before a resume, or is older than the watch. No clock
     /// rules that out. Only a majority of the owners does: one of them would have logged the change as overwritten.
     pub(super) fn may_be_outdated(&self, held: &Held) -> bool {
-        let is_trusted = bug::is_on(Bug::WatchTrustsMinority) && !self.is_lagging(held);
-        self.delivered.may_be_outdated(held.change.clock) || !(self.is_on_majority(held) || is_trusted)
+        self.delivered.may_be_outdated(held.change.clock) || !self.is_on_majority(held)
     }
 
     /// Whether only lagging logs show a change, so that it can be of any age.
@@ -191,7 +186,7 @@ impl Merger {
             // An old change that only a minority shows is most often the late copy of one that was delivered.
             None => clock > self.delivered.horizon() || voters.have_majority(held),
         };
-        if is_in_order || bug::is_on(Bug::OverwrittenChangeDelivered) {
+        if is_in_order {
             return DELIVER;
         }
         if !self.is_quiet(held) {
@@ -230,7 +225,6 @@ impl Merger {
         let held = &self.held[place];
         let count = self.delivered.add_hidden(held.key(), &held.change, held.holders.iter().map(|holder| holder.node));
         count.is_some_and(|count| count >= self.voters(self.layout.partition(&held.store_key.id())).majority)
-            && !bug::is_on(Bug::WatchForgetsHiddenCopies)
     }
 
     /// Whether the probe of `held` has missed a write. It has not if it read an owner that had the write. Otherwise an old

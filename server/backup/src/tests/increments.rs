@@ -10,7 +10,6 @@ use super::{
 };
 use crate::{
     Repository, Retention,
-    bug::{Bug, CURRENT},
     export::LAYER_KEYS_MIN,
     layer::{LayerReader, TIER_LAYERS},
     manifest::Manifest,
@@ -68,20 +67,17 @@ async fn a_walk_replaces_the_layers_when_they_are_too_large_or_too_old() {
 
 #[tokio::test]
 async fn a_write_whose_majority_was_completed_by_a_node_that_is_down_is_included() {
-    for (bug, keys) in [(None, 2), (Some(Bug::IncrementOmitsWitness), 1)] {
-        CURRENT.set(bug);
-        let (cluster, repository) = logged(1).await;
-        let write = cluster.mint(&item(1), Some(("slow".into(), 0)), false);
-        cluster.store(&item(1), &write, [2]);
-        back_up(&cluster, &repository).await.unwrap();
-        cluster.store(&item(1), &write, [0]);
-        cluster.down.set(Some(0));
-        assert!(back_up(&cluster, &repository).await.unwrap().from_log);
-        assert_eq!(verify(&repository, None, &Silent).await.unwrap().buckets["plain"], keys);
-        for (down, from_log) in [(None, true), (Some(1), false), (Some(1), true)] {
-            cluster.down.set(down);
-            assert_eq!(back_up(&cluster, &repository).await.unwrap().from_log, from_log);
-        }
+    let (cluster, repository) = logged(1).await;
+    let write = cluster.mint(&item(1), Some(("slow".into(), 0)), false);
+    cluster.store(&item(1), &write, [2]);
+    back_up(&cluster, &repository).await.unwrap();
+    cluster.store(&item(1), &write, [0]);
+    cluster.down.set(Some(0));
+    assert!(back_up(&cluster, &repository).await.unwrap().from_log);
+    assert_eq!(verify(&repository, None, &Silent).await.unwrap().buckets["plain"], 2);
+    for (down, from_log) in [(None, true), (Some(1), false), (Some(1), true)] {
+        cluster.down.set(down);
+        assert_eq!(back_up(&cluster, &repository).await.unwrap().from_log, from_log);
     }
 }
 

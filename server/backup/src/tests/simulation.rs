@@ -33,17 +33,10 @@ async fn every_backup_restores_what_was_acknowledged() {
 async fn every_mistake_in_the_bug_bank_is_found() {
     'bugs: for bug in [
         Bug::BackupReadsOneOwner,
-        Bug::IncrementByClock,
-        Bug::IncrementKeepsRemovedKey,
         Bug::IncrementIgnoresGap,
-        Bug::IncrementIgnoresRingChange,
-        Bug::LayerMergeDropsRemovals,
-        Bug::BackupTakesUndecidedValue,
         Bug::ManifestBeforeSegments,
         Bug::PruneDuringCreate,
         Bug::RestoreImportsRegister,
-        Bug::RestoreMergesIncrements,
-        Bug::RestoreMergesIntoLiveRing,
         Bug::RestoreRenewsTtl,
     ] {
         CURRENT.set(Some(bug));

@@ -17,7 +17,6 @@ use super::{
     snapshot::Snapshot,
 };
 use crate::{
-    bug::{self, Bug},
     format::partitioning::{first_key, last_key},
     index::{
         entries::{CUT_BYTES, Entry, INDEXED_RECORDS_MIN, Marker, Scope, is_sound},
@@ -138,7 +137,7 @@ impl IndexWalk {
         let from = Some(&resumed).filter(|it| !it.is_empty()).unwrap_or(if is_forward { &low } else { &high });
         let (until, pause_at) = (now.saturating_sub(hlc::clock_of(PRUNE_AFTER_MS)), *visited + CHUNK_ENTRIES);
         let is_intact = view.walk_verified(TREES, from, is_forward, is_sound, |key, value| {
-            let is_tied = !self.tie.is_empty() && key.starts_with(&self.tie) && !bug::is_on(Bug::MisorderCutKeys);
+            let is_tied = !self.tie.is_empty() && key.starts_with(&self.tie);
             if key < &low[..] || key >= &high[..] || selection.is_cut() && !is_tied {
                 return ControlFlow::Break(());
             }
@@ -169,7 +168,7 @@ impl IndexWalk {
             ControlFlow::Break(())
         })?;
         // In every chunk, because the list may time out.
-        if self.expired.1 > SKIPPED_MAX && (self.from.is_empty() || !bug::is_on(Bug::PruneOnlyAtEnd)) {
+        if self.expired.1 > SKIPPED_MAX {
             let mut range = self.expired.0.clone();
             range.sort();
             if !self.from.is_empty() {
@@ -268,7 +267,6 @@ fn scan_index(
         bytes += record.len();
         match record::verify(&key, &record) {
             Ok(_) => chunk.records.push((key, record.into_bytes())),
-            Err(_) if bug::is_on(Bug::ScanSkipsUnreadable) => {}
             Err(_) => chunk.unreadable.push(key),
         }
         if bytes >= SCAN_BYTES_MAX {
@@ -304,7 +302,7 @@ impl Shard {
             if now < marker.pruned_until {
                 self.request(Job::restore(scope.clone()));
             }
-            ((marker.is_complete || bug::is_on(Bug::ServePartialIndex)) && now >= marker.pruned_until).then_some(())
+            (marker.is_complete && now >= marker.pruned_until).then_some(())
         };
         check()?;
         match read(&view) {

@@ -7,7 +7,6 @@ use dynamo::{ident::StoreKey, peer::TreePath, replica::find_row};
 
 use super::{scan::ScanError, store::Store};
 use crate::{
-    bug::{self, Bug},
     format::partitioning::{first_key, last_key, shard_of},
     limits::SCAN_RECORDS_MAX,
     scrub::{
@@ -103,7 +102,6 @@ impl Store {
             let forest = shard.forest();
             let found = find_row(&key, bits, |bits, prefix| Some((bits, prefix, forest.leaf((bits, prefix), at)?.0)));
             drop(forest);
-            let found = found.filter(|(own_bits, ..)| *own_bits == bits || !bug::is_on(Bug::ScrubSkipsSplit));
             let Some((own_bits, own_prefix, leaf)) = found else {
                 // The node does not have this partition.
                 return Ok(ScrubStep { next: None, ..step });

@@ -8,13 +8,11 @@ use dynamo::{
     ident::StoreKey,
     layout::View,
     operation::Failure,
-    reap::{Candidate, Demotion, Filter, PAGE_RECORDS_MAX, Scope},
-    record,
+    reap::{Candidate, Filter, PAGE_RECORDS_MAX, Scope},
 };
 
 use super::store::Store;
 use crate::{
-    bug::{self, Bug},
     error::{self, PageError},
     expiry::{
         entry::{Entry, Location, slot_of},
@@ -124,7 +122,7 @@ impl Scan<'_> {
     /// Judges a record, which is empty if it was removed. Breaks at the end of the page.
     fn visit(&mut self, store_key: StoreKey, bytes: &[u8]) -> ControlFlow<()> {
         if !self.has_selected(store_key) {
-            self.candidates.extend(self.filter.select(&store_key, bytes).or_else(|| unjudged(store_key, bytes)));
+            self.candidates.extend(self.filter.select(&store_key, bytes));
         }
         self.records += 1;
         let is_late = self.records.is_multiple_of(RECORDS_PER_CLOCK_CHECK) && self.began.elapsed() > SCAN_TIME_MAX;
@@ -160,10 +158,4 @@ impl Scan<'_> {
     fn has_selected(&self, store_key: StoreKey) -> bool {
         self.candidates.last().is_some_and(|candidate| candidate.store_key == store_key)
     }
-}
-
-/// The failpoint that selects any record.
-fn unjudged(store_key: StoreKey, bytes: &[u8]) -> Option<Candidate> {
-    let digest = bug::is_on(Bug::TrustExpiryEntry).then(|| record::verify(&store_key, bytes))?.ok()?;
-    Some(Candidate { store_key, digest, bytes: 0, is_live: false, demotion: Demotion::Unneeded, needs_votes: false })
 }

@@ -21,7 +21,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::entry::{Entry, Location};
 use crate::{
-    bug::{self, Bug},
     format::changeset::Changeset,
     lmdb::{
         metadata::{encode_metadata, metadata_content},
@@ -144,7 +143,7 @@ impl Header {
         let (stored_position, rest) = metadata_content(METADATA_NAME, metadata_entry)?.split_first_chunk()?;
         let (merged_before, covered) = rest.split_first_chunk()?;
         let covered = if covered.is_empty() { ALL_KEYS } else { StoreKey(covered.try_into().ok()?) };
-        let is_current = *stored_position == position.to_le_bytes() || bug::is_on(Bug::ExpiryIndexSurvivesRollback);
+        let is_current = *stored_position == position.to_le_bytes();
         is_current.then_some(Self { covered, merged_before: u32::from_le_bytes(*merged_before) })
     }
 }
@@ -159,21 +158,18 @@ impl ExpiryEdit {
     /// Follows any change of a record, be it a client's write, a merge, a move or a removal.
     pub(crate) fn replace(&mut self, store_key: StoreKey, before: Option<&[u8]>, after: Option<&[u8]>) {
         let [before, after] = [before, after].map(|record| Entry::of(store_key, record?));
-        if bug::is_on(Bug::NewTtlKeepsExpiryEntry) && before.is_some() && after.is_some() {
-            return;
-        }
         if let Some(before) = before {
             self.header.locations(before).for_each(|location| self.delete(location));
         }
         match after {
             Some(after) if self.may_grow || before.is_some() => self.put(after),
-            Some(_) if !bug::is_on(Bug::FullDiskHidesTombstones) => self.header.covered = NO_KEYS,
-            Some(_) | None => {}
+            Some(_) => self.header.covered = NO_KEYS,
+            None => {}
         }
     }
 
     pub(crate) fn correct(&mut self, correction: &Correction, record: &[u8]) {
-        if correction.record_hash == xxh3_64(record) || bug::is_on(Bug::LateExpiryCorrection) {
+        if correction.record_hash == xxh3_64(record) {
             self.delete(correction.obsolete);
             let Some(mut entry) = correction.entry else { return };
             // A sweep may have judged it by the header from before a merge, which must not be undone.

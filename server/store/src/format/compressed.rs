@@ -19,8 +19,6 @@ use dynamo::{
 use xxhash_rust::xxh3::xxh3_64;
 use zstd::zstd_safe::{self, CCtx, CDict, DCtx, DDict};
 
-use crate::bug::{self, Bug};
-
 /// The flag in the first byte, which otherwise holds a record's format number.
 const COMPRESSED: u8 = 0x40;
 const CHECKED_AT: usize = 5;
@@ -66,8 +64,7 @@ impl<'s> Compressed<'s> {
         let pieces = pieces(stored)?;
         let values_bytes = usize::try_from(zstd_safe::get_frame_content_size(pieces.values).ok()??).ok()?;
         let is_sound = stored[1..CHECKED_AT] == checksum(&stored[CHECKED_AT..]);
-        let is_trusted = is_sound || bug::is_on(Bug::AllocateDamagedLength);
-        (is_trusted && values_bytes <= VALUES_BYTES_MAX).then_some(Self { pieces, values_bytes })
+        (is_sound && values_bytes <= VALUES_BYTES_MAX).then_some(Self { pieces, values_bytes })
     }
 
     pub(crate) fn bucket(&self) -> &'s [u8] {

@@ -22,10 +22,7 @@ use dynamo::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{
-    bug::{self, Bug},
-    lmdb::schema::INDEXES,
-};
+use crate::lmdb::schema::INDEXES;
 
 pub(crate) const MARKER: u8 = 0x80;
 const GROUP: u8 = 0x81;
@@ -127,7 +124,7 @@ impl Scope {
         marker: Marker,
     ) -> Option<(Vec<u8>, Option<Bytes>)> {
         if let Self::Bucket(name) = self {
-            let bucket = if bug::is_on(Bug::BucketOmitsItems) { record.bucket } else { bucket_of(record.bucket) };
+            let bucket = bucket_of(record.bucket);
             return (bucket == name).then(|| self.bucket_entry(store_key));
         }
         if let Self::Cache(name) = self {

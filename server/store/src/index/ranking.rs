@@ -28,7 +28,6 @@ use super::{
     sorted::{Entry, Sorted},
 };
 use crate::{
-    bug::{self, Bug},
     format::partitioning::{first_key, last_key},
     lmdb::{schema::RECORDS, tables::Tables},
     wal::{read_view::ReadError, shared_tables::SharedTables},
@@ -291,7 +290,7 @@ impl Ranking {
 
     fn update(&mut self, RecordChange { key, before, after }: &RecordChange) {
         if self.progress == Progress::Complete || matches!(self.progress, Progress::Building(next) if *key < next) {
-            before.iter().filter(|_| !bug::is_on(Bug::KeepOldScore)).for_each(|record| self.apply(*key, record, false));
+            before.iter().for_each(|record| self.apply(*key, record, false));
             after.iter().for_each(|record| self.apply(*key, record, true));
         }
         // The record was rebuilt, and what it had added is unknown.
@@ -311,13 +310,10 @@ impl Ranking {
 
     /// Adds a record, or takes it out.
     fn apply(&mut self, key: StoreKey, record: &Bytes, is_added: bool) {
-        let Ok(Record { bucket, key: name, mut object, .. }) = record::decode(&key, record) else {
+        let Ok(Record { bucket, key: name, object, .. }) = record::decode(&key, record) else {
             self.progress = Progress::Unreadable(key);
             return;
         };
-        if bug::is_on(Bug::ScoreOneSibling) {
-            object.versions.truncate(1);
-        }
         let is_own =
             |(group, _): &(&[u8], _)| *group == self.query.group && bucket_of(&bucket) == self.query.bucket.as_bytes();
         let Some((_, member)) = split_item(&bucket, &name).filter(is_own) else { return };
@@ -341,7 +337,6 @@ impl Ranking {
     fn has_work(&self, now: u64) -> bool {
         match self.progress {
             Progress::Building(_) => true,
-            Progress::Complete if bug::is_on(Bug::RankExpired) => false,
             Progress::Complete => self.expiries.first().is_some_and(|(clock, _)| *clock <= now),
             Progress::TooLarge(_) | Progress::Unreadable(_) => false,
         }

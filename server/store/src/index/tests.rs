@@ -2,7 +2,7 @@
 //! Costs are measured by counting reads, never by timing.
 
 mod bounds;
-mod bugs;
+
 mod damage;
 mod expiry;
 mod feed;

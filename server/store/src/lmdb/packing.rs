@@ -16,7 +16,6 @@ use super::{
     schema::{BLOCKS, METADATA, METADATA_IN_BLOCKS, RECORDS},
 };
 use crate::{
-    bug::{self, Bug},
     error::PageError,
     format::{
         block::{Block, BlockKey},
@@ -154,7 +153,7 @@ impl BlockReadAhead<'_, '_> {
                     continue;
                 }
                 let record = dictionaries::unpacked(self.pages, stored, &mut self.unpacked);
-                if visit(&key, if bug::is_on(Bug::ScanWithoutDictionary) { stored } else { record }).is_break() {
+                if visit(&key, record).is_break() {
                     return Ok(false);
                 }
             }

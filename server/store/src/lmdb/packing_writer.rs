@@ -15,10 +15,7 @@ use super::{
     schema::{BLOCKS, METADATA, METADATA_IN_BLOCKS, RECORDS, Table, replace},
     traits::Journalled,
 };
-use crate::{
-    bug::{self, Bug},
-    format::block::{self, BLOCK_BYTES_MAX, Block, BlockKey, Entry},
-};
+use crate::format::block::{self, BLOCK_BYTES_MAX, Block, BlockKey, Entry};
 
 /// The changes of records in one transaction, which must come in the order of their keys.
 #[derive(Debug, Default)]
@@ -52,12 +49,12 @@ impl RecordChanges {
     ) -> heed::Result<()> {
         let (table, block_key) = (tables.table(RECORDS), BlockKey::try_from(key).ok());
         let Some(record) = record else {
-            self.changes.extend(block_key.filter(|_| !bug::is_on(Bug::KeepInBlock)).map(|key| (key, None)));
+            self.changes.extend(block_key.map(|key| (key, None)));
             return table.delete(transaction, key).map(drop);
         };
         let stored = record::pack(record, &mut self.packed).unwrap_or(record);
         if let Some(block_key) = block_key.filter(|_| stored.len() <= SHORT_BYTES_MAX)
-            && (table.get(transaction, key)?.is_none() || bug::is_on(Bug::KeepLong))
+            && table.get(transaction, key)?.is_none()
         {
             self.changes.push((block_key, Some(self.short.len()..self.short.len() + stored.len())));
             self.short.extend_from_slice(stored);
@@ -100,7 +97,7 @@ impl RecordChanges {
                 && let Some(other) =
                     neighbour.take(emptier_neighbour(&blocks, transaction, last)?.filter(is_replaceable))
             {
-                replaced[1] = join(&mut entries, other).filter(|_| !bug::is_on(Bug::KeepNeighbour));
+                replaced[1] = join(&mut entries, other);
             }
             for part in block::divide(&entries) {
                 let (last, _) = part[part.len() - 1];

@@ -18,7 +18,6 @@ use std::{
 use dynamo::{ident::StoreKey, tick::Tick};
 
 use crate::{
-    bug::{self, Bug},
     disk::filesystem,
     lmdb::metadata::{encode_metadata, metadata_content},
     wall_clock::{tick, wall_ms},
@@ -172,7 +171,7 @@ impl State {
             earlier_uptime_ms: Some(u64::from_le_bytes(*uptime_ms)),
             since_tick: tick(),
         };
-        let cursor = (has_cursor && !bug::is_on(Bug::ForgetScrubCursor)).then_some(StoreKey(*cursor));
+        let cursor = has_cursor.then_some(StoreKey(*cursor));
         Some(Self { cursor, is_requested, has_completed, has_gaps, has_damage: false, age: Some(age) })
     }
 }

@@ -14,7 +14,6 @@ use journal::Position;
 
 use super::full::verify_partition;
 use crate::{
-    bug::{self, Bug},
     disk::filesystem,
     error::PageError,
     format::{block::Block, changeset::Changeset},
@@ -109,9 +108,7 @@ fn copy(shard: &Shard, folder: &Path, journal_end: Position) -> Result<(), Box<d
     batches.flush();
     batches.written?;
     // The copy includes the overlay. Replaying it would restore fragments of the indexes and logs that were left out.
-    if !bug::is_on(Bug::ReplayAfterSalvage) {
-        commit_log::store_part(&new, std::iter::empty(), Some(journal_end))?;
-    }
+    commit_log::store_part(&new, std::iter::empty(), Some(journal_end))?;
     let copied = Pages::of(&new.env, &new.file)?;
     let is_exact = shard.views().keys().all(|(bits, prefix)| {
         let report = verify_partition(&copied, *prefix, *bits);
@@ -166,7 +163,6 @@ fn recognise_block(pages: &Pages<'_>, bytes: &[u8], found: &mut RecordVisitor<'_
 fn recognise_record(pages: &Pages<'_>, stored: &[u8], found: &mut RecordVisitor<'_>) -> bool {
     let mut buffer = Vec::new();
     let record = dictionaries::unpacked(pages, stored, &mut buffer);
-    let record = if bug::is_on(Bug::SalvageWithoutDictionary) { stored } else { record };
     let Some(key) = record::claimed_key(record) else { return false };
     let Ok(digest) = record::verify(&key, record) else { return false };
     found(key, digest, record);

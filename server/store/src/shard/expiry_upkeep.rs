@@ -13,7 +13,6 @@ use dynamo::{ident::StoreKey, peer::TreePath, replica::SOFT_PERCENT};
 
 use super::{state::Shard, writer::Writer};
 use crate::{
-    bug::{self, Bug},
     expiry::{
         entry::{Entry, Kind, Location},
         index::{ALL_KEYS, ExpiryEdit, Header, NO_KEYS},
@@ -162,7 +161,7 @@ impl ExpiryUpkeep {
 impl Shard {
     /// Has the writer restore the missing and wrong entries of records that a scrub has just read.
     pub(crate) fn scrub_expiry_index(&self, range: &TreePath) -> Result<(), ReadError> {
-        let Some(header) = self.expiry.header().filter(|_| !bug::is_on(Bug::ScrubSkipsExpiryIndex)) else {
+        let Some(header) = self.expiry.header() else {
             return Ok(());
         };
         let (view, last, mut result) = (self.tables.view()?, range.last_key().min(header.covered), Ok(()));

@@ -10,7 +10,6 @@ use dynamo::feed::log::{ALL_BUCKETS, Bounds, Position};
 
 use super::writer::Writer;
 use crate::{
-    bug::{self, Bug},
     feed::{Head, LogEdit, run_of},
     lmdb::space::{DELETES_AT_ONCE, SpaceNeeded, SpaceUsage},
     wal::{abort_reason::AbortReason, read_view::ReadError},
@@ -90,7 +89,7 @@ impl Writer {
     fn new_log(&self, name: &[u8]) -> Head {
         let (shard, index) = (&self.shard, self.shard.position());
         let is_unused = index == 0 && shard.views().values().all(|row| row.records == 0);
-        if is_unused || name != ALL_BUCKETS.as_bytes() && shard.never_had(name) || bug::is_on(Bug::FeedHidesLateStart) {
+        if is_unused || name != ALL_BUCKETS.as_bytes() && shard.never_had(name) {
             return Head::default();
         }
         let start = Position { index: index + 1, run: run_of(name, self.feed.run) };

@@ -12,7 +12,6 @@ use dynamo::{ident::StoreKey, record};
 
 use super::{bucket_sizes::bucket_metadata_name, state::Shard};
 use crate::{
-    bug::{self, Bug},
     format::changeset::Changeset,
     index::{
         entries::{Entry, INDEXED_RECORDS_MIN, Marker, Scope, is_sound},
@@ -223,7 +222,7 @@ impl Step<'_> {
                     lacking -= usize::from(is_own);
                     if is_own && lacking > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
                 })?;
-                Ok(lacking == 0 || exists && bug::is_on(Bug::KeepEmptyMarker))
+                Ok(lacking == 0)
             }
             Scope::Bucket(name) => {
                 let own = self.shard.bucket_bytes(&bucket_metadata_name(name));
@@ -274,7 +273,7 @@ impl Step<'_> {
             let store_key = StoreKey(key.try_into().unwrap_or_default());
             let entry = match record::summary(&store_key, record) {
                 Ok(summary) => job.scope.entry(&store_key, &summary, marker),
-                Err(_) if marker.is_complete || bug::is_on(Bug::BuildSkipsUnreadable) => None,
+                Err(_) if marker.is_complete => None,
                 // It can't be evicted before it is rebuilt, and then the scrub adds its entry.
                 Err(_) if matches!(job.scope, Scope::Cache(_)) => None,
                 // It may belong to this bucket. With an entry, scans report it, and find it once it is rebuilt.

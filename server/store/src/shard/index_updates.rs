@@ -10,7 +10,6 @@ use dynamo::{
 
 use super::state::Shard;
 use crate::{
-    bug::{self, Bug},
     index::{
         entries::{Marker, RecordChange, Scope, is_sound},
         gaps::Gaps,
@@ -39,7 +38,6 @@ pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[Reco
         for scope in group.into_iter().chain(bucket).chain([Scope::Cache(name)]) {
             let marker = marker(edit, &scope, &mut markers)?;
             if let Some(marker) = marker
-                && (marker.is_complete || !bug::is_on(Bug::MissBehindBuild))
                 && !update_entry(edit, &shard.indexes.gaps, &scope, marker, change)?
             {
                 edit.delete(TREES, &scope.marker_key());
@@ -77,10 +75,9 @@ fn update_entry(
     RecordChange { key, before, after }: &RecordChange,
 ) -> Result<bool, ReadError> {
     let [before, after] = [before, after].map(|it| it.as_ref().and_then(|it| record::summary(key, it).ok()));
-    let is_unchanged = before.zip(after).is_some_and(|(old, new)| {
-        (old.live > 0) == (new.live > 0) && (old.expires == new.expires || bug::is_on(Bug::TouchSkipsIndex))
-    });
-    if is_unchanged || after.is_none() && bug::is_on(Bug::DropKeepsEntries) {
+    let is_unchanged =
+        before.zip(after).is_some_and(|(old, new)| (old.live > 0) == (new.live > 0) && old.expires == new.expires);
+    if is_unchanged {
         return Ok(true);
     }
     let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);

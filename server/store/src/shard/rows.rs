@@ -219,18 +219,6 @@ impl<'e> ShardRows<'e> {
         Ok(())
     }
 
-    /// The failpoints for a group that has a merge.
-    #[cfg(test)]
-    pub(super) fn inject_merge_bugs(&mut self) {
-        use crate::bug::{self, Bug};
-        if bug::is_on(Bug::MergeSkipsIndex) {
-            self.records.append(&mut self.unindexed);
-        } else if bug::is_on(Bug::RepairSkipsRanking) {
-            self.update_indexes().unwrap();
-            self.records.clear();
-        }
-    }
-
     /// Notes the difference between a record and what replaces it.
     fn note_change(&mut self, key: &StoreKey, after: Option<&Bytes>) -> Result<(), RowsError> {
         let before = match self.read.take() {

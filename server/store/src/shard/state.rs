@@ -19,7 +19,6 @@ use dynamo::{
 
 use super::{drop_cursors::DropCursors, view_feed::ViewFeeds};
 use crate::{
-    bug::{self, Bug},
     disk::health::{DAMAGE_MARKER, SharedHealth},
     error::{OpenError, PageError, StorageErrorKind},
     expiry::index::ExpiryIndex,
@@ -153,7 +152,7 @@ impl Shard {
         let health = SharedHealth::with_marker(tables.env.path().join(DAMAGE_MARKER));
         let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
         // Otherwise the writer compares the counts after its first checkpoint.
-        let can_count = unstored.is_empty() || bug::is_on(Bug::StartupIgnoresOverlay);
+        let can_count = unstored.is_empty();
         tables.overlays.restore(unstored);
         let (rows, found) = read_rows(&tables)?;
         let expected = rows.values().map(|row| row.records).sum::<u64>();

@@ -28,7 +28,6 @@ use super::{
     state::{CommitEffects, Shard, shard_name},
 };
 use crate::{
-    bug::{self, Bug},
     disk::ballast::Ballast,
     error,
     expiry::index::ExpiryEdit,
@@ -193,10 +192,6 @@ impl Writer {
             }
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
-        #[cfg(test)]
-        if admitted.iter().any(|(_, operation)| matches!(operation, WriteOperation::Merge { .. })) {
-            rows.inject_merge_bugs();
-        }
         rows.update_indexes().map_err(aborted_by_rows)?;
         rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
         let (recounted, position) = (rows.take_recounted(), rows.position_after(&shard.forest()));
@@ -215,10 +210,7 @@ impl Writer {
             changes.extend(edit.finish(position));
         }
         self.feed.appended_bytes += logged.changes.bytes() as u64;
-        match bug::is_on(Bug::FeedEntryAfterCommit) {
-            true => shard.tables.overlays.add(logged.changes),
-            false => changes.extend(logged.changes),
-        }
+        changes.extend(logged.changes);
         self.group_bytes = changes.bytes() as u64;
         self.log.prepare_excess(&mut self.space, &need, &changes)?;
         let committing = shard.committing();

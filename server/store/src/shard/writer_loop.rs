@@ -101,8 +101,7 @@ pub(crate) fn start(
         feed: FeedState { run: xxh3_64(&nonce), changed: feed_changed, trimmed_at: Instant::now(), appended_bytes: 0 },
     };
     let run = move || writer.run_guarded();
-    #[cfg(test)]
-    let run = crate::bug::inherit(run);
+
     thread::Builder::new().name(name).spawn(run).map_err(OpenError::io(path, "could not start the writer"))
 }
 

@@ -211,9 +211,11 @@ fn store<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed:
 fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, end: Position) -> heed::Result<()> {
     let (mut entries, mut left) = (changes.entries(), changes.len());
     tables.change_in_parts(|is_partial| {
-        for number in 0_usize.. {
+        #[cfg(test)]
+        let mut parts = 0..tables.parts_until_failure.load(Ordering::Relaxed);
+        loop {
             #[cfg(test)]
-            if tables.parts_until_failure.load(Ordering::Relaxed) <= number {
+            if parts.next().is_none() {
                 return Err(io::Error::other("the test ends it here").into());
             }
             if tables.is_closed.load(Ordering::Relaxed) {
@@ -222,7 +224,7 @@ fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, 
             let (is_shared, began) = (tables.is_shared.load(Ordering::Relaxed), Instant::now());
             let length = part_entries(changes, is_shared);
             left = left.saturating_sub(length);
-            let has_position = if bug::is_on(Bug::PositionWithFirstPart) { number == 0 } else { left == 0 };
+            let has_position = left == 0;
             store_part(&*tables.current(), entries.by_ref().take(length), has_position.then_some(end))?;
             *is_partial = left > 0;
             tables.entries_left.store(left as u64, Ordering::Relaxed);
@@ -311,9 +313,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             is_short_of_space: false,
             deferred_check: None,
         };
-        if !bug::is_on(Bug::ForgetReplayedSize) {
-            log.measure_active();
-        }
+        log.measure_active();
         if log.active.entries > 0 {
             log.active.note_write(log.journal.retained_bytes(), Instant::now());
             log.tables.begin_recovery();
@@ -323,7 +323,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
 
     /// Runs a startup check once the tables are consistent, if they lack replayed changes now.
     pub(crate) fn with_deferred_check(mut self, check: TablesCheck) -> Self {
-        self.deferred_check = (self.tables.is_recovering() && !bug::is_on(Bug::SkipDeferredCheck)).then_some(check);
+        self.deferred_check = self.tables.is_recovering().then_some(check);
         self
     }
 
@@ -393,8 +393,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         self.is_direct = false;
         self.overlay_max =
             OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max()).within(self.memory_bytes);
-        let bytes = if bug::is_on(Bug::ReserveCompressedSize) { need.bytes / 8 } else { need.bytes };
-        let group = SpaceNeeded { bytes: bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
+        let group = SpaceNeeded { bytes: need.bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
         let pending = self.with_pending(&group);
         self.is_short_of_space = space.is_short(usage, &pending);
         let is_waiting = self.is_waiting();
@@ -479,9 +478,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
                 Err(error) => return Err(error.into()),
             }
         }
-        if !bug::is_on(Bug::StoreUnderOverlays) {
-            self.empty_overlays()?;
-        }
+        self.empty_overlays()?;
         let end = self.journal.end();
         self.tables.overlays.without_cache(&changes, || store(&*self.tables.current(), &changes, end))?;
         self.journal.release(end);
@@ -681,15 +678,9 @@ impl Checkpointer {
         let (overlays, frozen) = mpsc::channel::<Checkpoint>();
         let (results_in, results) = mpsc::channel();
         let name = part.to_owned();
-        #[cfg(test)]
-        let made = bug::current();
+
         let run = move || {
-            #[cfg(test)]
-            bug::switch_on(made);
             for Checkpoint { overlay, end, provision } in frozen {
-                if bug::is_on(Bug::RemoveFrozenEarly) {
-                    tables.overlays.remove_frozen();
-                }
                 let stored = overlay.read(|changes| store_in_parts(&tables, changes, end));
                 let stored = stored.map_err(|error| {
                     let current = tables.current();

@@ -93,8 +93,7 @@ impl Overlays {
 
     /// Lets readers pass by the cache while `store` brings changes directly into the tables.
     pub(crate) fn without_cache<R>(&self, changes: &Changeset, store: impl FnOnce() -> R) -> R {
-        let cache = self.cache.as_ref().filter(|_| !bug::is_on(Bug::StoreBesideCache));
-        let Some(cache) = cache else { return store() };
+        let Some(cache) = &self.cache else { return store() };
         // Under the lock, so that no reader is about to add an outdated record.
         self.layers().active.write(|_| cache.pause(changes));
         let stored = store();
@@ -123,9 +122,7 @@ impl Overlays {
     /// Shows readers a group of changes, all at once. They must be durable.
     pub(crate) fn add(&self, changes: Changeset) {
         self.layers().active.write(|active| {
-            if let Some(cache) = &self.cache
-                && !bug::is_on(Bug::KeepCached)
-            {
+            if let Some(cache) = &self.cache {
                 cache.update(&changes);
             }
             active.extend(changes);
@@ -162,10 +159,7 @@ impl Overlays {
     /// Makes one overlay of both, because the frozen one could not be brought into the tables. For the writer alone.
     pub(crate) fn thaw(&self) {
         let Layers { active, frozen } = self.layers();
-        let [mut all, mut newer] = [frozen.unwrap_or_default(), active].map(|overlay| overlay.read(Changeset::clone));
-        if bug::is_on(Bug::ThawOverNewer) {
-            std::mem::swap(&mut all, &mut newer);
-        }
+        let [mut all, newer] = [frozen.unwrap_or_default(), active].map(|overlay| overlay.read(Changeset::clone));
         all.extend(newer);
         let thawed = Layers { active: Arc::new(Overlay(RwLock::new(all))), frozen: None };
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = thawed;
@@ -176,11 +170,7 @@ impl Layers {
     /// What has become of an entry; `None` if the tables have its current state.
     pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<NewValue> {
         let get = |overlay: &Overlay| overlay.read(|changes| changes.get(table, key).cloned());
-        if bug::is_on(Bug::FrozenFirst) {
-            return self.frozen.as_deref().and_then(get).or_else(|| get(&self.active));
-        }
-        let found = get(&self.active).or_else(|| self.frozen.as_deref().and_then(get));
-        found.filter(|changed| changed.is_some() || !bug::is_on(Bug::SearchRemoved))
+        get(&self.active).or_else(|| self.frozen.as_deref().and_then(get))
     }
 
     /// The first changed entry from a key on.

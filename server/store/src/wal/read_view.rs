@@ -17,10 +17,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     error::{PageError, StorageErrorKind},
-    format::{
-        compressed::verified_key,
-        key::{Key, NewValue},
-    },
+    format::key::{Key, NewValue},
     lmdb::{
         cursor::{Cursor, Visit},
         dictionaries, packing,
@@ -136,9 +133,6 @@ impl<'t, T: Journalled> View<'t, T> {
         let Some(stored) = packing::find(&self.pages, key)? else { return Ok(None) };
         let mut unpacked = Vec::new();
         let is_packed = dictionaries::unpack(&self.pages, &stored, &mut unpacked).is_some();
-        if bug::is_on(Bug::UndecodableIsAbsent) && is_packed && verified_key(&unpacked).is_none() {
-            return Ok(None);
-        }
         Ok(Some(if is_packed { Value::Owned(unpacked.into()) } else { stored.into() }))
     }
 
@@ -243,9 +237,6 @@ impl PagesView<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<bool, PageError> {
         let walk = |visit: &mut Visit<'_>| packing::walk(&self.pages, table, from, visit);
-        if table == RECORDS && bug::is_on(Bug::ScanIgnoresOverlay) {
-            return walk(visit);
-        }
         merge(|from| self.layers.next(table, from), from, walk, visit)
     }
 

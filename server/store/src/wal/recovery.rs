@@ -14,7 +14,6 @@ use super::{
     shared_tables::has_failed,
 };
 use crate::{
-    bug::{self, Bug},
     disk::health::DAMAGE_MARKER,
     error::{OpenError, StorageErrorKind},
     format::changeset::Changeset,
@@ -100,7 +99,7 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
         tracing::info!(path = %path.display(), "the journal exceeds the memory limit; replaying it in batches");
         drop(journal);
         replay.changes = Changeset::default();
-        journal = read(&mut |end, record| replay.add_and_spill(end, record))?;
+        journal = read(&mut |_, record| replay.add_and_spill(record))?;
     }
     if journal.end() > from {
         let in_background = replay.can_defer();
@@ -108,7 +107,7 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
         if !in_background {
             replay.store(Some(journal.end()))?;
         }
-        if !in_background && replay.can_store() || bug::is_on(Bug::ReleaseReplayed) {
+        if !in_background && replay.can_store() {
             journal.release(journal.end());
         }
     }
@@ -148,19 +147,19 @@ impl<T: Journalled> Replay<'_, T> {
         added.ok_or_else(|| damaged(self.path, "cannot decode a record, although its checksum is valid"))
     }
 
-    fn add_and_spill(&mut self, end: Position, record: &[u8]) -> Result<(), OpenError> {
+    fn add_and_spill(&mut self, record: &[u8]) -> Result<(), OpenError> {
         self.add(record)?;
         if self.exceeds_memory() {
             self.has_spilled = true;
             // The position must not advance: later deltas refer to these records, so an interrupted replay starts over.
-            self.store(bug::is_on(Bug::SpillAdvancesPosition).then_some(end))?;
+            self.store(None)?;
         }
         Ok(())
     }
 
     fn exceeds_memory(&self) -> bool {
         let bytes = (self.changes.bytes() as u64).max(self.changes.len() as u64 * ENTRY_BYTES);
-        bytes > self.limits.overlay_bytes.saturating_mul(REPLAYED_OVERLAYS_MAX) && !bug::is_on(Bug::ReplayIgnoresMemory)
+        bytes > self.limits.overlay_bytes.saturating_mul(REPLAYED_OVERLAYS_MAX)
     }
 
     /// Whether the checkpoint can run in the background. Reserves its space if so.
@@ -170,7 +169,6 @@ impl<T: Journalled> Replay<'_, T> {
         }
         let mut space = Space::new(Arc::clone(self.tables.file()), Some(self.limits.file_bytes), self.limits.shards);
         space.reserve_replayed(self.tables, self.changes.len() as u64, self.changes.bytes() as u64)
-            || bug::is_on(Bug::ReplayIgnoresSpace)
     }
 
     fn is_marked_damaged(&self) -> bool {

@@ -9,11 +9,8 @@ use crate::plan::{Fault, Faults, Plan, Reaping};
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let rates: &[(Fault, u32)] = match bug {
         Bug::AutopilotAcceptsLoss => &[(Fault::Wipe, 5_000), (Fault::LongCrash, 8_000)],
-        Bug::AutopilotCommitsOperatorsChange => &[(Fault::Stage, 5_000), (Fault::ScaleUp, 5_000)],
         Bug::RemovesOnOwnSuspicion => &[(Fault::LeaderCut, 8_000)],
-        Bug::RemovesWholeZone => &[(Fault::ZoneOutage, 8_000)],
-        Bug::ReplacesLiveNode => &[(Fault::RequestReplace, 5_000)],
-        Bug::TimerSurvivesPause => &[(Fault::PauseAutopilot, 2_000), (Fault::Crash, 1_500)],
+        Bug::JoinDelayNeverEnds => &[(Fault::ScaleUp, 5_000)],
         _ => return None,
     };
     let mut faults = Faults::NONE;

@@ -1,5 +1,5 @@
-//! Simulation plans tailored to expose the bugs that failpoints inject into locks and cluster time (clock correction).
-//! They use three nodes, and strong keys whose values all expire.
+//! The simulation plan that exposes a bug in cluster time (clock correction).
+//! It uses three nodes, and strong keys whose values all expire.
 
 use dynamo::bug::Bug;
 
@@ -7,14 +7,11 @@ use crate::plan::{Fault, Faults, Limits, Plan, Reaping, Strong};
 
 /// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
-    let mut faults = Faults::NONE;
-    match bug {
-        Bug::PutIfAbsentIgnoresTtl => {}
-        Bug::OwnClockTrusted => faults.set(Fault::WrongClock, 1_000),
-        // Requests queue up while a machine is suspended, so they arrive before any clock sample from a peer.
-        Bug::ServesBeforeClockSamples => faults.set(Fault::Suspend, 500),
-        _ => return None,
+    if bug != Bug::OwnClockTrusted {
+        return None;
     }
+    let mut faults = Faults::NONE;
+    faults.set(Fault::WrongClock, 1_000);
     Some(Plan {
         nodes: 3,
         founders: 3,

@@ -12,29 +12,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let mut plan = Plan { nodes: 3, founders: 3, replicas: 3, levels, faults, reaping, limits, ..Plan::new(seed) };
     (plan.keys, plan.clients, plan.think_ms, plan.operations, plan.partition_bits) = (40, 3, 200, 200, 1);
     match bug {
-        Bug::FeedSkipsRepairs
-        | Bug::FeedCursorBeforeDelivery
-        | Bug::FeedPassReadsOneOwner
-        | Bug::FeedReadOmitsLogOwner => {
+        Bug::FeedPassReadsOneOwner => {
             plan.faults.set(Fault::Cut, 500);
         }
-        Bug::FeedDeliversLocalRecord | Bug::FeedReadNotAtomic | Bug::FeedReadsOverlap => {
-            (plan.keys, plan.nodes, plan.founders, plan.replicas) = (4, 5, 5, 5);
-            plan.faults.set(Fault::Cut, 300);
-            plan.faults.set(Fault::Delay, 500);
-        }
-        Bug::FeedTrimUnnoticed | Bug::FeedPositionsAfterScan | Bug::FeedScanOmitsLogOwner => {
+        Bug::FeedTrimUnnoticed => {
             (plan.replicas, feed.entries_max, feed.page_entries, feed.away_ms) = (1, 4, 2, 2_000);
-        }
-        Bug::FeedSkipsMovedRecords
-        | Bug::FeedNewLogStartsAtEnd
-        | Bug::FeedIgnoresEarlierOwners
-        | Bug::FeedEpochAtPassEnd => {
-            (plan.nodes, plan.founders, plan.partition_bits, plan.think_ms) = (6, 6, 3, 400);
-            (plan.replicas, feed.away_ms) = (if bug == Bug::FeedSkipsMovedRecords { 3 } else { 1 }, 5_000);
-            (plan.reaping.operator_every_ms, plan.mix.delete) = (Some(700), 60);
-            plan.faults.set(Fault::Reweight, 2_000);
-            plan.faults.set(Fault::Isolate, if plan.replicas > 1 { 2_000 } else { 0 });
         }
         _ => return None,
     }

@@ -12,73 +12,26 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let faults: &[(Fault, u32)] = match bug {
         // Needs a write that is still in flight, which no check of the owners and hints can see, however often it is
         // repeated.
-        Bug::ReapByTimer | Bug::ReapWhenOwnersAgree | Bug::AuditWithoutFence => &[(Fault::Delay, 30)],
+        Bug::AuditWithoutFence => &[(Fault::Delay, 30)],
         Bug::ReapChanged => {
             plan.reaping.delays_removals = true;
             &[(Fault::Delay, 30)]
         }
-        // Needs a clock to jump back while one owner still has the tombstone.
-        Bug::ClockBelowReaped => {
-            (plan.nodes, plan.founders, plan.mix.get, plan.mix.put) = (3, 3, 60, 60);
-            plan.levels = Levels { one: 0, available: 0, quorum: 2, all: 1, explicit: 0 };
-            (plan.reaping.delays_removals, plan.partition_bits) = (true, 2);
-            (plan.keys, plan.operations, plan.think_ms) = (16, 2_000, 400);
-            // Use old clients. Current ones set write fences (cutoff times for late retries), which delay purging.
-            plan.strong.old_clients = plan.clients;
-            &[(Fault::Delay, 100), (Fault::ClockJump, 300)]
-        }
-        Bug::ReapWithOwnerAway => &[(Fault::Crash, 3_000)],
         // Needs an operation that is still in flight after the delete.
         Bug::AuditWithoutDrain => {
             (plan.keys, plan.think_ms, plan.clients, plan.mix.get) = (3, 60, 6, 60);
             &[(Fault::Delay, 40), (Fault::Reorder, 30)]
-        }
-        Bug::MarkBeforeDrain => {
-            (plan.keys, plan.think_ms, plan.timeout_ms, plan.limits.call_timeout_ms) = (20, 300, 12_000, 3_000);
-            &[(Fault::Delay, 200)]
-        }
-        // Needs a hint that is delivered after an audit has drained the operations in flight, but before its audit
-        // fence (which rejects older writes). A duplicate of the hint then arrives after the purge.
-        Bug::OnlyPresentHintsNoted => {
-            (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.repair.exchange_every_ms) =
-                (4_000, 10_000, 1_000);
-            (plan.keys, plan.think_ms, plan.levels.available) = (30, 500, 100);
-            &[(Fault::Delay, 700), (Fault::Duplicate, 750)]
-        }
-        // Needs a write that begins after an audit has drained the operations in flight, but before its audit fence.
-        Bug::ConfirmAfterFence => {
-            (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.keys) = (1_500, 3_000, 20);
-            &[(Fault::Delay, 100), (Fault::Duplicate, 500)]
-        }
-        Bug::AuditSurvivesRestart => {
-            (plan.reaping.settle_ms, plan.reaping.restarts) = (1_000, 250);
-            (plan.repair.hints_every_ms, plan.keys, plan.think_ms) = (20_000, 20, 300);
-            &[(Fault::Crash, 60_000), (Fault::Delay, 150)]
-        }
-        // Needs a node that was down while its partitions moved.
-        Bug::ReapBesideFormerOwner => {
-            (plan.keys, plan.think_ms, plan.reaping.operator_every_ms) = (20, 300, Some(40));
-            &[(Fault::Reweight, 1_500), (Fault::Isolate, 5_000), (Fault::Crash, 8_000)]
         }
         // Needs a node that has not yet learned that its partitions moved.
         Bug::AuditSpansEpochs => {
             (plan.keys, plan.partition_bits, plan.reaping.lagging) = (20, 3, Some(4));
             &[(Fault::Reweight, 3_000), (Fault::Isolate, 20_000)]
         }
-        Bug::RemovedNodeHeard => {
-            (plan.keys, plan.think_ms, plan.founders, plan.nodes) = (20, 400, 7, 10);
-            (plan.reaping.hides_removals, plan.repair.hints_every_ms) = (true, 20_000);
-            &[(Fault::ForceRemove, 8_000), (Fault::Delay, 150)]
-        }
         // A fallback keeps its hints for long, and is absent meanwhile.
-        Bug::AbsentFallbackIgnored
-        | Bug::DropoutCountsAsPresent
-        | Bug::FormerCustodianIgnored
-        | Bug::OutsiderKeepsHint => {
+        Bug::AbsentFallbackIgnored => {
             (plan.nodes, plan.founders, plan.partition_bits, plan.keys) = (7, 7, 3, 20);
             (plan.custody.fallbacks, plan.repair.hints_every_ms, plan.think_ms) = (Some(1), 20_000, 400);
             (plan.reaping.settle_ms, plan.reaping.restarts) = (500, 30);
-            plan.faults.set(Fault::Reweight, if bug == Bug::FormerCustodianIgnored { 5_000 } else { 0 });
             &[(Fault::Absence, 12_000), (Fault::Crash, 8_000), (Fault::Delay, 150)]
         }
         Bug::ReapWithoutGrace => {
@@ -87,17 +40,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.strong.old_clients = plan.clients;
             &[(Fault::Stall, 100)]
         }
-        Bug::OneClockDecides | Bug::StripByOwnClock | Bug::StripLeavesNoTombstone | Bug::StripTakesNewClock => {
+        Bug::OneClockDecides => {
             let (after_ms, wrong_clock) = (Some(3_000), Some((0, 3_600_000)));
             plan.reaping = Reaping { after_ms, wrong_clock, nearly_full: Some(0), ..Reaping::OFF };
             (plan.expiring, plan.keys) = (800, 40);
             &[]
-        }
-        Bug::HintStrippedByOwnClock => {
-            let (after_ms, wrong_clock) = (Some(3_000), Some((0, 3_600_000)));
-            plan.reaping = Reaping { after_ms, wrong_clock, nearly_full: Some(0), ..Reaping::OFF };
-            (plan.expiring, plan.keys) = (800, 40);
-            &[(Fault::Crash, 3_000)]
         }
         // An owner has missed the write that replaced its expired value.
         Bug::StripTrustsStaleCopy => {
@@ -110,12 +57,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.mix = Mix { beside: 30, delete: 0, delete_over: 50, ..plan.mix };
             &[]
         }
-        Bug::PressureReapsDeletes => {
-            plan.reaping = Reaping { after_ms: Some(60_000), nearly_full: Some(0), ..Reaping::OFF };
-            plan.keys = 80;
-            &[]
-        }
-        Bug::EvictOtherBuckets | Bug::EvictReplacedEntry => {
+        Bug::EvictReplacedEntry => {
             plan.reaping = Reaping { after_ms: Some(3_000), caches: &["default"], quota_per_key: 40, ..Reaping::OFF };
             &[(Fault::Delay, 100)]
         }

@@ -19,34 +19,18 @@ type Stage = fn(&mut Plan, &mut Regions);
 /// Returns the plan that exposes `bug`, or `None` if the bug belongs to another feature.
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let (stage, rates): (Stage, &[(Fault, u32)]) = match bug {
-        Bug::LocalWriteAwaitsStream | Bug::FullQueueBlocks => (tiny, &[(Fault::RegionCut, 1_000)]),
-        Bug::ImportMints | Bug::ImportIsStreamed => (tiny, &[]),
-        Bug::OlderSiblingNotLogged => (tiny, &[(Fault::RegionCut, 1_000)]),
-        Bug::WatchIgnoresPromotion => (strong, &[(Fault::Promote, 3_000)]),
+        Bug::LocalWriteAwaitsStream => (tiny, &[(Fault::RegionCut, 1_000)]),
         Bug::SessionMissesFailback => (failing_over, &[]),
         Bug::SkipEqualContext => (touching, &[]),
-        Bug::StrippedBeatsTouch => (stripping, &[]),
-        Bug::UnalignedSumOmitsRange => (syncing, &[]),
         Bug::PassAsksOneOwner => (syncing, &[(Fault::Isolate, 1_500)]),
-        Bug::PassSurvivesViewChange => (syncing, &[(Fault::Replace, 2_000), (Fault::Join, 2_000)]),
-        Bug::ActiveBeforePass | Bug::EachQuorumSkipsJoining => (joining, &[]),
-        Bug::SecondaryDecides => (strong, &[(Fault::RegionCut, 3_000)]),
+        Bug::EachQuorumSkipsJoining => (joining, &[]),
         Bug::PromoteBeforeFence => (strong, &[(Fault::Promote, 1_000), (Fault::ReplicatorCut, 4_000)]),
-        Bug::PromoteKeepsBallotBase => (flapping_with_skew, FLAPPING),
         Bug::ReadTrustsOldTerm => (scripted, &[]),
         Bug::ForwardOutlivesDeadline => (hurried, FLAPPING),
-        Bug::BarrierResultEvicted => (distant_reaping, &[]),
         Bug::ReapIgnoresQueue => (reaping, &[(Fault::UplinkCut, 3_000)]),
-        Bug::RemovedNodeStreams => {
-            (reaping, &[(Fault::UplinkCut, 4_000), (Fault::Replace, 600_000), (Fault::SetBucket, 1_000)])
-        }
-        Bug::DepartedGatewayServes => (reaping, &[(Fault::Replace, 3_000)]),
-        Bug::BatchHasNoMark => (reaping, &[(Fault::LateCall, 20)]),
-        Bug::ImportNotNoted => (reaping, &[(Fault::SlowGateway, 200), (Fault::Replace, 3_000)]),
-        Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
-        Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 3_000)]),
-        Bug::OldRegionReplicates | Bug::ReapKeepsGeneration => (old_copies, &[]),
-        Bug::LeavesWithGeneration | Bug::GatewayAsksFormerOwners => (only_acceptor, &[]),
+        Bug::OldRegionReplicates => (old_copies, &[]),
+        Bug::RegionJoinNeverEnds => (joining, &[]),
+        Bug::RegionListDecidedAlone => (strong, &[(Fault::Promote, 150)]),
         _ => return None,
     };
     let mut faults = Faults::NONE;
@@ -87,11 +71,6 @@ fn touching(plan: &mut Plan, regions: &mut Regions) {
     (plan.keys, plan.expiring, regions.touches, regions.rings) = (12, 1_000, 600, vec![SINGLE_NODE; 2]);
 }
 
-fn stripping(plan: &mut Plan, regions: &mut Regions) {
-    (plan.keys, regions.script, regions.rings) = (1, Some(Script::TouchWhileCutOff), vec![SINGLE_NODE; 2]);
-    plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
-}
-
 /// Without a queue, only sync carries writes.
 fn syncing(plan: &mut Plan, regions: &mut Regions) {
     (plan.keys, regions.config.queue_bytes_max, regions.config.sync_interval_ms) = (20, 0, 1_000);
@@ -114,12 +93,6 @@ fn flapping(plan: &mut Plan, regions: &mut Regions) {
     regions.rings = vec![RingShape { is_healthy: false, ..SINGLE_NODE }; 2];
 }
 
-/// Ballots grow with the wall clock.
-fn flapping_with_skew(plan: &mut Plan, regions: &mut Regions) {
-    flapping(plan, regions);
-    regions.rings[0].skew_ms = 2_000;
-}
-
 fn scripted(plan: &mut Plan, regions: &mut Regions) {
     flapping(plan, regions);
     regions.script = Some(Script::VoteAfterPromotions);
@@ -133,29 +106,11 @@ fn old_copies(plan: &mut Plan, regions: &mut Regions) {
     (regions.rings, regions.linked) = (vec![RING, RING, SINGLE_NODE], 3);
 }
 
-fn only_acceptor(plan: &mut Plan, regions: &mut Regions) {
-    (plan.keys, regions.script) = (1, Some(Script::OnlyAcceptorLeaves));
-    regions.rings = vec![SINGLE_NODE, RingShape { founders: 2, replicas: 1, ..RING }];
-}
-
 fn hurried(plan: &mut Plan, regions: &mut Regions) {
     flapping(plan, regions);
     plan.timeout_ms = 50;
 }
 
-fn distant_reaping(plan: &mut Plan, regions: &mut Regions) {
-    tiny(plan, regions);
-    reaping(plan, regions);
-    // Each barrier must end just before the other audit polls.
-    plan.reaping.settle_ms = plan.seed % 8 * 50;
-}
-
 fn reaping(plan: &mut Plan, regions: &mut Regions) {
     (plan.reaping.operator_every_ms, regions.deletes) = (Some(700), 600);
-}
-
-/// Each value fills the object that one owner may write.
-fn large_values(plan: &mut Plan, regions: &mut Regions) {
-    (plan.keys, plan.operations, plan.think_ms) = (1, 12, 1_500);
-    (regions.rings, regions.latency_ms, regions.value_bytes) = (vec![SINGLE_NODE; 2], 100, 4 << 20);
 }

@@ -3,7 +3,7 @@
 
 use dynamo::{bug::Bug, version::guard::Memory};
 
-use crate::plan::{Fault, Faults, Levels, Plan, Reaping};
+use crate::plan::{Fault, Faults, Plan, Reaping};
 
 pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     let mut plan =
@@ -14,11 +14,6 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     plan.faults.set(Fault::Stall, 60);
     match bug {
         Bug::ReturnedOwnerTrustsItself => plan = plan.sequential(),
-        // The second owner must miss an acknowledged write because of delays alone, without being down.
-        Bug::StandInTrustsItself => {
-            plan = Plan { nodes: 3, founders: 3, keys: 1, think_ms: 500, ..plan.sequential() };
-            plan.faults.set(Fault::Delay, 250);
-        }
         // A write and the one that overwrites it must both exist only on their isolated coordinator.
         Bug::OverwrittenRetryNotLogged => {
             (plan.nodes, plan.founders, plan.keys, plan.timeout_ms) = (3, 3, 1, 12_000);
@@ -26,7 +21,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.faults.set(Fault::Isolate, 3_000);
         }
         Bug::CallsOvertake => (plan.has_pipelines, plan.strong.old_clients) = (true, 0),
-        Bug::RetrySetsNoFence | Bug::RetryNotPinned => {}
+        Bug::RetryNotPinned => {}
         Bug::UpdateIgnoresUnseenVersion => (plan.has_updates, plan.mix.over) = (true, 40),
         // Some clients must reach two nodes, but no owner.
         Bug::FallbacksReportAbsence | Bug::DeleteWithoutOwner => {
@@ -40,12 +35,6 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.faults, plan.keys, plan.timeout_ms, plan.think_ms) = (Faults::NONE, 1, 600, 60);
             plan.faults.set(Fault::Reorder, 150);
         }
-        // Use old clients and one replica. Their retries then get no pin (a deduplication entry in the record) to mask
-        // the bug.
-        Bug::ForgetSpent => {
-            (plan.replicas, plan.keys, plan.limits.memory, plan.strong.old_clients) =
-                (1, 80, Memory::DEFAULT, plan.clients);
-        }
         // Keep only one pin per record, because a pin would also reject the late attempt and mask the bug.
         Bug::LateAttemptMinted => plan.limits.memory.pins_max = 1,
         // A pin or a correct clock would mask this bug, so limit the pins and make clocks jump.
@@ -56,21 +45,6 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::ReapForgetsFence => {
             (plan.keys, plan.mix.delete, plan.think_ms, plan.reaping.operator_every_ms) = (8, 100, 2_000, Some(500));
             plan.faults.set(Fault::ClockJump, 1_000);
-        }
-        // Needs a key's only owner to change while a stalled write is in flight.
-        Bug::FloorNotHandedOver => {
-            plan = Plan { replicas: 1, keys: 40, clients: 6, faults: Faults::NONE, ..Plan::strong(seed, false) };
-            (plan.strong.has_numbers, plan.strong.old_clients, plan.expiring) = (true, 0, 1_000);
-            plan.reaping = Reaping { operator_every_ms: Some(500), ..Reaping::OFF };
-            plan.faults.set(Fault::Stall, 200);
-            plan.faults.set(Fault::Reweight, 3_000);
-            plan.faults.set(Fault::ClockJump, 1_000);
-        }
-        Bug::DuplicatesCancelEachOther => {
-            (plan.limits.memory, plan.mix.delete, plan.mix.delete_over, plan.keys) = (Memory::DEFAULT, 0, 0, 3);
-            plan.levels = Levels { available: 400, ..plan.levels };
-            plan.faults.set(Fault::Loss, 150);
-            plan.faults.set(Fault::Isolate, 3_000);
         }
         _ => return None,
     }

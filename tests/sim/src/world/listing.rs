@@ -215,7 +215,7 @@ impl World {
         else {
             return;
         };
-        let (items, next) = (self.items_in(&query), merged.next(found.len()));
+        let (items, next) = (self.items_in(&query), merged.next());
         self.figures.sometimes.pages += 1;
         self.figures.sometimes.pages_empty += u64::from(found.is_empty() && next.is_some());
         let (covered, rest) = items

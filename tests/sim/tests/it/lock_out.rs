@@ -4,6 +4,7 @@
 use dynamo::{custody::Custody, departures::Departure, layout::NodeIndex};
 use sim::{
     plan::{Plan, Reaping},
+    runs,
     world::Simulation,
 };
 
@@ -109,4 +110,21 @@ fn a_replaced_node_is_locked_out_of_the_partitions_whose_other_custodians_respon
     world.start(of_first);
     world.pass(LOCK_OUT_AFTER_MS);
     assert_eq!((copies(&world), world.departure(0, REPLACED)), (0, Some(Departure::Rejected)));
+}
+
+/// Normally the leader notifies the other nodes at once as acceptors, or a status query reaches them.
+#[test]
+fn an_audit_alone_spreads_a_lock_out() {
+    let reaping = Reaping { after_ms: Some(3_000), ..Reaping::OFF };
+    let run = runs::run_script(Plan { reaping, ..Plan::quiet((4, 3), 1, 1) }, false, |world| {
+        world.begin_script();
+        world.set_reap_after(None);
+        world.stop(2);
+        world.replace(2);
+        world.pass(15_000);
+        assert!(world.lock_out(0, 2));
+        world.set_reap_after(Some(3_000));
+        world.run_for(9_000);
+    });
+    assert!(run.violation.is_none(), "{:?}", run.violation);
 }

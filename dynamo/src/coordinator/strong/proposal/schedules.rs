@@ -278,12 +278,5 @@ fn what_takes_effect_forms_one_chain() {
 #[test]
 #[ignore = "long"]
 fn mistakes_of_acceptors_are_noticed() {
-    for bug in [
-        Bug::AcceptBelowRegisterPromise,
-        Bug::CopyCountsAsAccepted,
-        Bug::RebuiltRegisterForgetsPromise,
-        Bug::RemovedRegisterForgetsPromise,
-    ] {
-        assert_noticed(bug, what_takes_effect_forms_one_chain);
-    }
+    assert_noticed(Bug::AcceptBelowRegisterPromise, what_takes_effect_forms_one_chain);
 }

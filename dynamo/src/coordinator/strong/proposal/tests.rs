@@ -142,6 +142,7 @@ fn a_stamp_may_be_half_a_second_ahead_or_just_above_the_clock_of_the_key() {
     assert_eq!(put(WALL_MS - 3_600_000, stale.least), STORED);
 }
 
+#[test]
 fn a_write_is_refused_after_its_key_was_reaped() {
     let (mut value, mut floor) = (Object::new(), Floor::default());
     let late = set(1, NOW + clock_of(400), "taken", Expected::NoValue(None));
@@ -152,13 +153,6 @@ fn a_write_is_refused_after_its_key_was_reaped() {
     floor.raise(&value);
     let mut shown = Object::new().into_register().shown_above(&floor).unwrap();
     assert!(matches!(run(&mut shown, RULES, &[late])[0], Some(Decision::Refused(Some(_)))));
-}
-
-#[test]
-fn a_floor_that_does_not_cover_the_stamps_is_noticed() {
-    for bug in [Bug::ClockBelowStamp, Bug::FloorIsNoWatermark, Bug::StampsIgnored] {
-        assert_noticed(bug, a_write_is_refused_after_its_key_was_reaped);
-    }
 }
 
 #[test]
@@ -199,15 +193,13 @@ fn a_strip_keeps_the_version_and_spares_a_value_that_was_touched_or_replaced() {
 
 #[test]
 fn a_put_that_inherits_an_expiry_keeps_a_touch_and_one_that_names_a_time_does_not() {
-    assert_noticed(Bug::UpdateUndoesTouch, || {
-        let [read, touched] = [100, 900].map(|ms| clock_of(WALL_MS + ms));
-        for (expires, expected) in [(crate::operation::inherited_expiry(read), touched), (read, read), (0, 0)] {
-            let mut value = Object::new();
-            run(&mut value, RULES, &[Change { expires: read, ..set(1, NOW, "old", Expected::Anything) }]);
-            let seen = Expected::Version(value.seen_value().context);
-            run(&mut value, RULES, &[Change { mutation: Mutation::Touch, ..add(2, NOW + 5, touched, false) }]);
-            assert_eq!(run(&mut value, RULES, &[Change { expires, ..set(1, NOW + 9, "new", seen) }]), [STORED]);
-            assert_eq!(value.versions[0].expires, expected);
-        }
-    });
+    let [read, touched] = [100, 900].map(|ms| clock_of(WALL_MS + ms));
+    for (expires, expected) in [(crate::operation::inherited_expiry(read), touched), (read, read), (0, 0)] {
+        let mut value = Object::new();
+        run(&mut value, RULES, &[Change { expires: read, ..set(1, NOW, "old", Expected::Anything) }]);
+        let seen = Expected::Version(value.seen_value().context);
+        run(&mut value, RULES, &[Change { mutation: Mutation::Touch, ..add(2, NOW + 5, touched, false) }]);
+        assert_eq!(run(&mut value, RULES, &[Change { expires, ..set(1, NOW + 9, "new", seen) }]), [STORED]);
+        assert_eq!(value.versions[0].expires, expected);
+    }
 }

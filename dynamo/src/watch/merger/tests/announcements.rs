@@ -2,7 +2,7 @@
 //! from another region, and writes whose second copy was confirmed by the forwarding owner. The other owners log only
 //! an *announcement*, a placeholder without the value.
 
-use super::{Announcement, Bug, NOW_MS, StoredChange, World, assert_noticed, conflicts::put};
+use super::{Announcement, NOW_MS, StoredChange, World, conflicts::put};
 use crate::watch::announcement::IMPORT_MS;
 
 fn announced_to(nodes: &[usize]) -> World {
@@ -67,15 +67,13 @@ fn a_late_write_in_one_log_is_a_gap_if_another_owner_may_have_witnessed_it() {
 
 #[test]
 fn a_gap_waits_for_the_nodes_whose_announcements_may_have_ended() {
-    assert_noticed(Bug::WatchCountsStaleAnnouncement, || {
-        for (resumes, is_cut) in [(false, false), (false, true), (true, false), (true, true)] {
-            let mut world = announced_to(&[2]);
-            world.poll();
-            if resumes {
-                world.resume();
-            }
-            (world.nodes[2].announcement, world.nodes[2].is_cut) = (Announcement::default(), is_cut);
-            assert_eq!(survives_crash(world, 0), !is_cut);
+    for (resumes, is_cut) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = announced_to(&[2]);
+        world.poll();
+        if resumes {
+            world.resume();
         }
-    });
+        (world.nodes[2].announcement, world.nodes[2].is_cut) = (Announcement::default(), is_cut);
+        assert_eq!(survives_crash(world, 0), !is_cut);
+    }
 }

@@ -2,8 +2,7 @@
 //! and in neither case may the events take a key back to an older value.
 
 use super::{
-    Bug, GAP_WAIT_MS, MemberState, Merger, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World,
-    assert_noticed, clock,
+    GAP_WAIT_MS, MemberState, Merger, SETTLE_AFTER_MS, Span, Spans, StoredChange, UNSEEN_WAIT_MS, World, clock,
     conflicts::{after, conflicting, delete, put},
     version,
 };
@@ -165,19 +164,17 @@ fn a_resumed_watch_reports_a_gap_if_the_only_node_that_logged_an_unverified_chan
 
 #[test]
 fn a_needed_log_that_was_read_to_its_fence_can_leave_while_another_is_awaited() {
-    assert_noticed(Bug::WatchNeedsFinishedLog, || {
-        for has_view_fence in [true, false] {
-            let mut world = World::new(4);
-            let token = Token { needed: [1, 4].into(), ..world.merger.token() };
-            world.merger = Merger::new(world.layout.clone(), Some(&token));
-            (world.nodes[0].is_cut, world.nodes[3].has_view_fence) = (true, has_view_fence);
-            world.poll();
-            world.change_layout(1, |layout| layout.members[3].state = MemberState::Gone);
-            world.poll();
-            world.resume();
-            assert_eq!(world.merger.is_incomplete(), !has_view_fence);
-        }
-    });
+    for has_view_fence in [true, false] {
+        let mut world = World::new(4);
+        let token = Token { needed: [1, 4].into(), ..world.merger.token() };
+        world.merger = Merger::new(world.layout.clone(), Some(&token));
+        (world.nodes[0].is_cut, world.nodes[3].has_view_fence) = (true, has_view_fence);
+        world.poll();
+        world.change_layout(1, |layout| layout.members[3].state = MemberState::Gone);
+        world.poll();
+        world.resume();
+        assert_eq!(world.merger.is_incomplete(), !has_view_fence);
+    }
 }
 
 #[test]
@@ -231,18 +228,16 @@ fn a_concurrent_update_that_a_read_has_joined_gets_its_own_event() {
 
 #[test]
 fn a_write_that_a_read_has_hidden_is_a_gap_if_a_majority_logs_it_one_by_one() {
-    assert_noticed(Bug::WatchForgetsHiddenCopies, || {
-        let mut world = after(&[conflicting(put(1, &[]))]);
+    let mut world = after(&[conflicting(put(1, &[]))]);
+    world.answer(&[3]);
+    for node in [2, 2, 1] {
+        assert!(!world.merger.is_incomplete());
+        world.log(&[node], &conflicting(put(2, &[])));
+        world.poll();
         world.answer(&[3]);
-        for node in [2, 2, 1] {
-            assert!(!world.merger.is_incomplete());
-            world.log(&[node], &conflicting(put(2, &[])));
-            world.poll();
-            world.answer(&[3]);
-            world.answer_any(&[3]);
-        }
-        assert!(world.shown == [1, 3] && world.merger.is_incomplete());
-    });
+        world.answer_any(&[3]);
+    }
+    assert!(world.shown == [1, 3] && world.merger.is_incomplete());
 }
 
 #[test]
@@ -277,16 +272,14 @@ fn a_dropped_change_from_a_lagging_log_casts_no_doubt_on_the_last_event() {
 
 #[test]
 fn a_change_that_no_majority_of_owners_has_logged_is_verified_whatever_its_clock() {
-    assert_noticed(Bug::WatchTrustsMinority, || {
-        for nodes in [&[2][..], &[3], &[2, 3]] {
-            // Version 2 was written before the watch began.
-            let mut world = World::new(4);
-            world.log(nodes, &put(1, &[]));
-            world.poll();
-            world.answer(&[2]);
-            assert!(world.shown == [1, 2] && world.merger.is_idle());
-        }
-    });
+    for nodes in [&[2][..], &[3], &[2, 3]] {
+        // Version 2 was written before the watch began.
+        let mut world = World::new(4);
+        world.log(nodes, &put(1, &[]));
+        world.poll();
+        world.answer(&[2]);
+        assert!(world.shown == [1, 2] && world.merger.is_idle());
+    }
 }
 
 #[test]

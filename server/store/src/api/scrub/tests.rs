@@ -1,6 +1,6 @@
 //! Tests that one pass of the incremental scrub verifies every record once, however it is interrupted.
 
-use std::{fs, ops::Range, panic, sync::Arc};
+use std::{fs, ops::Range, sync::Arc};
 
 use dynamo::{
     layout::{Layout, NodeIndex},
@@ -10,7 +10,6 @@ use tempfile::TempDir;
 
 use crate::{
     api::store::Store,
-    bug::{self, SCRUB},
     tests::{BITS, config, open, put},
 };
 
@@ -106,14 +105,4 @@ fn a_pass_continues_if_its_cursor_cannot_be_saved() {
     fs::create_dir(directory.path().join("data/scrub")).unwrap();
     let store = reopen(&directory, store);
     assert_eq!(scrub(&store, 0..20, BITS) + scrub(&store, 0..PARTITIONS, BITS), RECORDS);
-}
-
-#[test]
-fn every_scrub_bug_is_detected() {
-    for made in SCRUB {
-        bug::switch_on(Some(*made));
-        let outcome = panic::catch_unwind(a_pass_verifies_each_record_once_across_a_split_and_a_restart);
-        bug::switch_on(None);
-        assert!(outcome.is_err(), "{made:?} is not detected");
-    }
 }

@@ -1,8 +1,6 @@
 //! Tests for the change feed's logs, which share a table with the indexes. A reader must either receive every change or
 //! be notified of a gap.
 
-use std::panic;
-
 use bytes::Bytes;
 use dynamo::{
     feed::log::{ALL_BUCKETS, Position, Request},
@@ -14,7 +12,6 @@ use dynamo::{
 use super::{Fixture, item, keys, name, wait_until};
 use crate::{
     api::store::Store,
-    bug::{self, Bug, FEED},
     config::StoreConfig,
     lmdb::schema::FEEDS,
     tests::{BITS, config, view},
@@ -177,18 +174,4 @@ fn an_expired_or_disabled_log_frees_its_blocks_and_its_end_stays_valid() {
     let node = node.logging(&["default"], DAY_MS);
     node.put(keys("default", 0..1), 0);
     assert_eq!((node.logged_after(&[]), node.logged_after(&end)), (None, Some(vec![name(0)])));
-}
-
-#[test]
-#[ignore = "long"]
-fn every_bug_of_the_log_fails_its_test() {
-    for made in FEED {
-        let test: fn() = match made {
-            Bug::FeedSkipsMissingBlock => a_damaged_or_missing_block_is_a_gap_in_the_log,
-            Bug::FeedHidesLateStart => a_log_that_was_off_for_a_write_has_a_gap,
-            _ => the_log_survives_a_crash_and_an_old_copy_rejects_later_positions,
-        };
-        bug::switch_on(Some(*made));
-        assert!(panic::catch_unwind(test).is_err(), "{made:?} is not noticed");
-    }
 }

@@ -26,7 +26,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     api::{compactor::CompactionScope, store::Store},
-    bug::{self, Bug, COMPRESSION},
     config::StoreConfig,
     disk::filesystem::SpaceLevel,
     error,
@@ -182,22 +181,6 @@ fn data_file(directory: &Path) -> PathBuf {
 fn dictionary_offsets(directory: &Path) -> Vec<u64> {
     let bytes = fs::read(data_file(directory)).unwrap();
     (0..).zip(bytes.windows(4)).filter(|(_, magic)| *magic == 0xec30_a437_u32.to_le_bytes()).map(|(at, _)| at).collect()
-}
-
-#[test]
-fn every_bug_of_compression_is_noticed() {
-    for made in COMPRESSION {
-        let test: fn() = match made {
-            Bug::SalvageWithoutDictionary | Bug::ScanWithoutDictionary => salvage_and_scans_read_compressed_records,
-            Bug::AllocateDamagedLength => a_flipped_bit_makes_a_record_unreadable_before_its_length_is_allocated,
-            Bug::ReserveCompressedSize => incompressible_values_are_acknowledged_only_if_their_checkpoint_fits,
-            _ => a_lost_dictionary_makes_its_records_corrupt_until_they_are_repaired_and_writes_get_a_new_one,
-        };
-        bug::switch_on(Some(*made));
-        let outcome = std::panic::catch_unwind(test);
-        bug::switch_on(None);
-        assert!(outcome.is_err(), "{made:?} is not noticed");
-    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use journal::{Journal, Settings};
 
 use super::{CommitLog, store};
 use crate::{
-    bug::{self, COMMIT_LOG},
+    bug::{self, Bug},
     format::changeset::Changeset,
     lmdb::{
         compression::tests::{record_with, select},
@@ -263,8 +263,16 @@ fn readers_find_what_was_acknowledged_and_every_bug_is_noticed() {
     for seed in 0..SCHEDULES {
         run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
-    for made in COMMIT_LOG {
-        bug::switch_on(Some(*made));
+    for made in [
+        Bug::AcknowledgeBeforeFlush,
+        Bug::ShowBeforeFlush,
+        Bug::ReleaseBeforeCheckpoint,
+        Bug::ForgetPosition,
+        Bug::DeltaOfFrozen,
+        Bug::SnapshotBeforeOverlays,
+        Bug::CacheOutdated,
+    ] {
+        bug::switch_on(Some(made));
         let noticed = (0..10 * SCHEDULES).find_map(|seed| run(seed).err().map(|error| (seed, error)));
         bug::switch_on(None);
         let (seed, error) = noticed.unwrap_or_else(|| panic!("{made:?} is not noticed"));

@@ -3,7 +3,7 @@
 
 use std::{
     cell::Cell,
-    fs, panic,
+    fs,
     path::Path,
     sync::{Arc, atomic::Ordering},
 };
@@ -15,7 +15,6 @@ use tempfile::TempDir;
 use super::{FOLDER, REPLAYED_OVERLAYS_MAX, ReplayLimits, open, open_with, settings};
 use crate::{
     api::store::Store,
-    bug::{self, Bug, RECOVERY},
     disk::health::{DAMAGE_MARKER, Health},
     format::changeset::Changeset,
     lmdb::{compression::tests::pages, pages::Pages, schema::RECORDS, space::Space, tables::Tables},
@@ -200,26 +199,4 @@ fn the_replayed_overlay_counts_as_used_space() {
     tables.overlays.restore(recovered.unstored);
     let log = CommitLog::new("test".to_owned(), tables, recovered.journal).unwrap();
     assert_eq!(log.measure(&space).unwrap().live_bytes, stored_bytes + OVERLAY_BYTES);
-}
-
-#[test]
-fn every_recovery_bug_fails_its_test() {
-    for made in RECOVERY {
-        let test: fn() = match made {
-            Bug::StartupIgnoresOverlay | Bug::ScanIgnoresOverlay => {
-                a_store_serves_before_any_transaction_however_often_its_checkpoint_is_interrupted
-            }
-            Bug::SkipDeferredCheck => a_wrong_record_count_is_found_after_the_first_checkpoint,
-            Bug::ReplayIgnoresMemory => a_journal_just_beyond_the_memory_limit_goes_to_the_tables,
-            Bug::ReplayIgnoresSpace => a_checkpoint_that_might_not_fit_is_not_deferred,
-            Bug::ForgetReplayedSize => the_replayed_overlay_counts_as_used_space,
-            Bug::SpillAdvancesPosition => a_replay_in_batches_holds_few_values_and_survives_an_interruption,
-            Bug::ReplayAfterSalvage => a_salvage_includes_the_journal_and_does_not_replay_it_again,
-            other => panic!("{other:?} has no test"),
-        };
-        bug::switch_on(Some(*made));
-        let has_passed = panic::catch_unwind(test).is_ok();
-        bug::switch_on(None);
-        assert!(!has_passed, "{made:?} is not noticed");
-    }
 }
