@@ -44,6 +44,17 @@ def packages(tmp_path_factory):
     return folder
 
 
+def test_the_tests_enable_no_further_features_in_the_dependencies_of_cargo_run():
+    def crates(*selection):
+        tree = run("cargo", "tree", "--locked", "--prefix=none", "--format={p} {f}", *selection).stdout
+        return {line.removesuffix(" (*)") for line in tree.splitlines() if line}
+
+    first = crates("--edges=normal,build")
+    assert len(first) > 100
+    assert first - crates("--workspace") == set(), "enable the features that differ in workspace-hack/Cargo.toml"
+
+
+@pytest.mark.long
 def test_the_tests_and_the_packages_reuse_the_build_of_cargo_run():
     first = artifacts("cargo", "build", "--bin=quorate")
     tests = artifacts(*BUILD, **WITHOUT_PYTHON)
@@ -54,6 +65,7 @@ def test_the_tests_and_the_packages_reuse_the_build_of_cargo_run():
     assert [Path(file).name for file, is_fresh in packaged.items() if not (is_fresh and file in tests)] == [], advice
 
 
+@pytest.mark.long
 def test_the_example_in_the_readme_runs(packages, tmp_path):
     build, _, install = block("README.md", "sh", "pip install").partition("\n")
     assert build == "packaging/build --dev python"
@@ -67,6 +79,7 @@ def test_the_example_in_the_readme_runs(packages, tmp_path):
     assert not list(packages.glob("*manylinux*"))
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(lacks_node()), reason="needs Node")
 def test_the_documented_npm_install_does_not_break_npm_ci_on_another_platform(packages, tmp_path):
     (tmp_path / "dist").symlink_to(packages)

@@ -18,7 +18,7 @@ from . import tools
 from .job import ROOT, Job, Lane, Outcome
 from .plan import ALONE, PORTABLE_PREFIX, CratePlan, Plan, Tier
 from .pool import Finished, Pool
-from .quick import QuickPlan
+from .quick import QuickPlan, is_listed_whole
 from .report import Report, commit, durations
 from .selection import Part, find_crate, select
 
@@ -87,9 +87,12 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--lint", action="store_true", help="add the formatters, linters and type checkers")
     parser.add_argument("-p", "--package", metavar="CRATE", help="build and test only this crate, incrementally")
     parser.add_argument("--part", type=Part.parse, default=Part(), metavar="K/N", help="run one of N shares of jobs")
+    parser.add_argument("--quick", choices=("only", "skip"), help="with --ci: run or omit the jobs of the quick tier")
     parser.add_argument("--install", action="store_true", help="install missing system packages, or fail")
     parser.add_argument("--list", action="store_true", help="build, and print the names of the jobs")
     options = parser.parse_intermixed_args(arguments)
+    if options.quick and not options.ci:
+        parser.error("--quick needs --ci")
     try:
         options.scale = float(os.environ.get("QUORATE_PROOF") or (1 if options.all else DEFAULT_SCALE))
     except ValueError:
@@ -134,7 +137,8 @@ def run(options: argparse.Namespace, scratch: Path) -> int:
     def chosen(jobs: Iterable[Job]) -> list[Job]:
         lints = options.lint or options.all or options.words
         part: Part = options.part
-        return part.of(job for job in select(jobs, options.words) if lints or not job.name.startswith("lint: "))
+        selected = (job for job in select(jobs, options.words) if lints or not job.name.startswith("lint: "))
+        return part.of(job for job in selected if options.quick in (None, "only" if is_listed_whole(job) else "skip"))
 
     checks, builds, packages = chosen(plan.checks()), list(plan.builds()), list(plan.packages())
     print("building", file=sys.stderr, flush=True)

@@ -103,7 +103,7 @@ ALONE_ROWS = ("tests/proof row hostile", "tests/proof row refresh-storm")
 OUTAGES = "tests/e2e::cli::reaping::disk_use_levels_off_with_a_node_away_a_third_of_the_time"
 # Sixty nodes have to keep up with reaping.
 FLEET = "tests/proof/soak/test_fleet.py"
-# It compiles the unoptimized build, unless the quick tier has done so.
+# Its long tests compile the unoptimized build.
 FIRST_BUILD = "tests/newcomer/test_first_build.py"
 ALONE = (*ALONE_ROWS, FLEET, OUTAGES, "bench/peers, every row once", KUBERNETES, PACKAGES, FIRST_BUILD, PARITY)
 

@@ -1,6 +1,7 @@
 """The quick tier: the jobs that tests/quick.txt lists, on the unoptimized build of `cargo run`."""
 
 import fnmatch
+import functools
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
@@ -38,10 +39,20 @@ class QuickPlan(Plan):
 
     def tests(self) -> Iterator[Job]:
         yield self._clippy("--workspace")
-        lines = (line.partition("#")[0].strip() for line in LIST.read_text().splitlines())
         simulator = Job("quorate-sim", [self._built / "quorate-sim"])
-        for job in listed(filter(None, lines), [*self._script_tests(), simulator, *self._rust_tests()]):
+        for job in listed(read_entries(), [*self._script_tests(), simulator, *self._rust_tests()]):
             yield replace(job, missing=lacks_curl()) if job.name.startswith("tests/e2e::http::") else job
+
+
+@functools.cache
+def read_entries() -> Sequence[str]:
+    lines = (line.partition("#")[0].strip() for line in LIST.read_text().splitlines())
+    return tuple(filter(None, lines))
+
+
+def is_listed_whole(job: Job) -> bool:
+    """Whether the quick tier runs all of this job. An entry with arguments runs only a part of it."""
+    return any(fnmatch.fnmatchcase(job.name, entry) for entry in read_entries() if " " not in entry)
 
 
 def listed(entries: Iterable[str], jobs: Sequence[Job]) -> Iterator[Job]:

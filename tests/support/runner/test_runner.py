@@ -13,7 +13,7 @@ import pytest
 from runner import tools
 from runner.job import REPORT, ROOT, Format, Job, Lane, Outcome
 from runner.main import main, memory_folder
-from runner.plan import PARITY
+from runner.plan import PARITY, Plan
 from runner.pool import Pool
 from runner.quick import QuickPlan, listed
 from runner.report import Report, durations, load
@@ -162,6 +162,20 @@ def test_the_quick_tier_has_exactly_the_listed_jobs():
     assert matched == jobs[0]
     with pytest.raises(SystemExit, match="a::renamed, which matches no job"):
         list(listed(["a::renamed"], jobs))
+
+
+def test_the_two_steps_of_the_gate_run_each_job_once(monkeypatch, capsys, tmp_path):
+    monkeypatch.setenv("CARGO_TARGET_DIR", str(tmp_path))
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    jobs = [Job(name, []) for name in ("dynamo::merges", "sdk-node/test/scenarios.test.ts", "other")]
+    for stage, planned in (("checks", []), ("builds", []), ("packages", []), ("tests", jobs)):
+        monkeypatch.setattr(Plan, stage, lambda _, planned=planned: planned)
+    printed = []
+    for step in ("only", "skip"):
+        with patch.dict(os.environ):
+            assert main(["--ci", "--list", f"--quick={step}"]) == 0
+        printed.append(capsys.readouterr().out.split())
+    assert printed == [["dynamo::merges"], ["other", "sdk-node/test/scenarios.test.ts"]]
 
 
 def test_the_runner_needs_nothing_that_python_lacks_on_macos(monkeypatch, capsys, tmp_path):
