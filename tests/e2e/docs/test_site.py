@@ -63,6 +63,10 @@ def test_a_mention_of_the_help_links_to_the_command_reference(site: Path) -> Non
     assert "../reference/commands.html#quorate-kv-lock" in parsed(site / "guides/command-line.html").links
 
 
+def test_the_configuration_page_lists_the_settings(site: Path) -> None:
+    assert "scrub_every_hours" in (site / "reference/configuration.html").read_text()
+
+
 def test_the_search_index_covers_every_page(site: Path) -> None:
     [index] = site.glob("searchindex*.js")
     text = index.read_text()
