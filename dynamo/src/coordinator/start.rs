@@ -2,7 +2,7 @@
 //! its replicas and beginning its first stage.
 //!
 //! Every call to a replica carries a *view*, which identifies the sets of owners that the coordinator assumes
-//! (`docs/concepts/protocol.md`, "Views and configurations"). A replica with a newer view rejects the call and returns
+//! (`docs/design/membership.md`, "Views and configurations"). A replica with a newer view rejects the call and returns
 //! that view. The operation then adopts it and restarts with new call IDs, because acknowledgments under the old view
 //! no longer count. If the operation has already created a version, it resends that record under the new view instead
 //! of creating a second one.
