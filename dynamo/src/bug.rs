@@ -11,6 +11,8 @@
 pub enum Bug {
     /// A replica keeps creating versions under the same actor ID after it has lost a record.
     ReuseDotAfterForgetting,
+    /// Actor IDs do not depend on the nonce of the process, so they repeat after a restart and on other nodes.
+    ActorWithoutNonce,
     /// An attempt of a write creates a version although its clock limit has passed.
     LateAttemptMinted,
     /// A retry is remembered only as long as any overwritten operation.

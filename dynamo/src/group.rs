@@ -121,8 +121,9 @@ pub struct Merged {
     pub unanimous: Vec<Bytes>,
     /// The items that all owners have skipped, if they agree.
     pub skipped: Option<skip::Skipped>,
-    /// The sort key after which the next page begins; `None` at the end of the range.
-    last: Option<Bytes>,
+    /// The sort key for [`Query::resume_after`]; `None` at the end of the range. It does not depend on which items a read
+    /// then finds: a page of deleted items is empty, but not the last.
+    pub last: Option<Bytes>,
 }
 
 /// The first items, in either order, of those that were added.
@@ -313,14 +314,6 @@ impl Merge {
         let items = self.best.into_ordered();
         let unanimous = self.members.into_iter().flatten().filter(|(_, (_, lists))| *lists == self.lists);
         Merged { items, unanimous: unanimous.map(|(member, _)| member).collect(), skipped: self.skipped, last }
-    }
-}
-
-impl Merged {
-    /// The sort key for [`Query::resume_after`]; `None` at the end of the range. It does not depend on which items
-    /// a read then finds: a page of deleted items is empty, but not the last.
-    pub fn next(&self) -> Option<Bytes> {
-        self.last.clone()
     }
 }
 

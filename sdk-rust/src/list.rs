@@ -231,7 +231,7 @@ impl List {
             items.extend(reading.read(without_values).await?);
             items.sort_by(|one, other| if query.reverse { other.key.cmp(&one.key) } else { one.key.cmp(&other.key) });
         }
-        let last = merged.next();
+        let last = merged.last.clone();
         last.iter().for_each(|last| query.resume_after(last));
         // An owner that has missed some deletes may have missed many.
         query.limit = (2 * query.limit).min(PAGE_ITEMS_MAX);

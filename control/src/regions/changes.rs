@@ -322,7 +322,6 @@ impl<H: Host> Replicator<H> {
         // The last operations of a draining region may leave hints on nodes that have already reported.
         for _ in 0..if phase == Phase::Draining { 2 } else { 1 } {
             reports = self.survey(&asked).await;
-
             let progress = self.progress(list, &reports);
             if progress != (Progress { permille: 1_000, obstacle: None }) {
                 return Ok(Some(progress.permille));

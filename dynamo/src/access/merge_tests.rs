@@ -83,7 +83,8 @@ fn change_at_random(table: &mut AccessTable, node: NodeId, step: u8, random: &mu
     drop(table.change_user(change, wall_ms, node));
 }
 
-fn check_random_histories() {
+#[test]
+fn no_merge_grants_access_that_neither_side_granted() {
     for seed in 0..300 {
         let (mut random, mut tables) = (Random::new(seed), [two_operators(), two_operators(), two_operators()]);
         for step in 1..30 {
@@ -104,11 +105,6 @@ fn check_random_histories() {
         assert_eq!((restored.is_open(), access(&restored)), (a.is_open(), access(a)), "seed {seed}");
         assert_eq!(joined(&joined(a, b), c), joined(&joined(c, b), &joined(a, a)), "seed {seed}");
     }
-}
-
-#[test]
-fn no_merge_grants_access_that_neither_side_granted() {
-    check_random_histories();
 }
 
 #[test]

@@ -102,11 +102,6 @@ impl ResolvedConsistency {
         Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic, rule: bucket.conflict_rule })
     }
 
-    /// A touch needs a majority of the owners at every level. With fewer, the others could strip or reap what it has extended.
-    pub(super) fn of_touch(bucket: &BucketProperties, replicas: u8) -> Result<Self, Failure> {
-        Self::resolve(&Consistency::ATOMIC, bucket, replicas)
-    }
-
     /// In a strong bucket a majority decides, and nothing else would keep its promise.
     fn strong(asked: &Consistency) -> Result<Self, Failure> {
         let is_plain = matches!(asked.r, ReadQuorum::OfLevel | ReadQuorum::Atomic | ReadQuorum::Settling)

@@ -40,7 +40,7 @@ use crate::{
     hlc,
     ident::{OpId, StoreKey},
     layout::{BucketProperties, ConflictRule},
-    operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM, WriteQuorum},
+    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM, WriteQuorum},
     quorum::CONFIGURATIONS_MAX,
     replica::{Condition, MintBasis, UpdateTerms, Write, WriteFencing, decode_update},
     ring::LookupError,
@@ -81,7 +81,8 @@ pub(super) fn begin(
     }
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
     let consistency = match operation.action {
-        Action::Touch { .. } => ResolvedConsistency::of_touch(&bucket, layout.replicas)?,
+        // A touch needs a majority at every level. With fewer, the other owners could strip or reap what it has extended.
+        Action::Touch { .. } => ResolvedConsistency::resolve(&Consistency::ATOMIC, &bucket, layout.replicas)?,
         Action::Update { .. } if bucket.conflict_rule != ConflictRule::Siblings => return Err(merges_nothing()),
         Action::Get { .. }
         | Action::Put { .. }
@@ -518,10 +519,7 @@ fn open_basis(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Mi
             let open = |key| token::open(key, store_key, sealed);
             let opened = open(&shared.config.token_key);
             let others = || shared.config.accepted_token_keys.iter().find_map(|key| open(key).ok());
-            match opened.or_else(|error| others().ok_or(error)) {
-                Ok(seen) => Ok(MintBasis::Context(seen)),
-                Err(error) => Err(error.failure()),
-            }
+            opened.or_else(|error| others().ok_or(error)).map(MintBasis::Context).map_err(|error| error.failure())
         }
     }
 }

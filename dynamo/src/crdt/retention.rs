@@ -359,9 +359,8 @@ impl State {
 
     /// Evicts whole lanes, and returns the highest tick among them. After a join, a lane may have several marks, and its
     /// latest operation may have the lowest tick.
-    pub(super) fn forget_marks(&mut self, attempt: &Attempt) -> u64 {
+    fn forget_marks(&mut self, attempt: &Attempt) -> u64 {
         let Bounds { marks: kept_min, attempts_max, .. } = attempt.retention.bounds;
-
         let is_settled =
             |mark: &Mark| attempt.is_past_window(mark.operation, mark.tick) && attempt.is_confirmed(mark.dot);
         let describe = |lane: &[Mark]| {

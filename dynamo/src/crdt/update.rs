@@ -274,7 +274,6 @@ impl State {
                 Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
                 Item::Member | Item::Register { .. } | Item::Share { .. } | Item::MergedMember | Item::Note(_) => true,
             }));
-
             let pending = (first..).zip(field).filter_map(|(index, entry)| Some((entry.retry()?, index)));
             let mut pending: Vec<_> = pending.filter(|(operation, _)| !self.has_mark(*operation)).collect();
             pending.sort_unstable();

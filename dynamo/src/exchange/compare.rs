@@ -105,7 +105,6 @@ impl Comparison<'_> {
     fn children(&mut self, range: Range, here: &[TreeSum], there: &[TreeSum]) {
         let streams = range.left_by_stream.is_none() && self.may_mostly_differ(here, there);
         // Sums below a leaf would be computed by reading all its records, so it is listed instead.
-        let listed_max = LEAF_KEYS_MAX.into();
         let mut starts = Vec::new();
         let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
         for (path, (here, there)) in parts.zip(here.iter().zip(there)) {
@@ -113,7 +112,7 @@ impl Comparison<'_> {
                 if streams {
                     starts.push(path.prefix);
                 } else {
-                    self.ranges.push(Range::closer(path, here.count.max(there.count), listed_max));
+                    self.ranges.push(Range::closer(path, here.count.max(there.count), LEAF_KEYS_MAX.into()));
                 }
             }
         }

@@ -148,7 +148,6 @@ impl Feed {
     pub(super) fn begin_reads(&mut self, now: Tick, calls: &mut Vec<Call>) {
         let in_flight = self.sources.values().filter(|source| source.read.is_some()).count();
         let mut room = if self.has_room() { READS_IN_FLIGHT_MAX - in_flight } else { 0 };
-        let consistency = Consistency::ATOMIC;
         let mut nodes: Vec<NodeId> = self.sources.keys().copied().collect();
         // In turn, so that no log runs further ahead of the others than the cache reaches.
         let first = nodes.partition_point(|node| Some(*node) <= self.last_reader);
@@ -160,7 +159,7 @@ impl Feed {
                 if !keys.is_empty() {
                     let get = |key: &Key| Operation {
                         address: key.address.clone(),
-                        consistency,
+                        consistency: Consistency::ATOMIC,
                         action: Action::Get { without_values: false },
                     };
                     (self.calls, self.last_reader, room) = (self.calls + 1, Some(node), room - 1);

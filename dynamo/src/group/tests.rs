@@ -76,7 +76,7 @@ fn list(mut query: Query, owners: &[(usize, Vec<Stored>)], is_found: impl Fn(&[u
         let merged = merge.finish();
         let found: Vec<Bytes> =
             merged.items.iter().map(|item| item.sort_key.clone()).filter(|key| is_found(key)).collect();
-        let next = merged.next();
+        let next = merged.last.clone();
         assert!(found.len() <= query.limit || crate::bug::is_on(Bug::ListPassesCut));
         listed.extend(found);
         let Some(last) = next else { return listed };
@@ -149,7 +149,7 @@ fn a_top_page_has_each_member_once_at_its_last_score_and_only_in_the_listed_rang
 }
 
 #[test]
-fn a_result_that_not_all_owners_confirm_is_noticed() {
+fn a_result_needs_the_confirmation_of_all_owners() {
     /// Each owner has one item with this digest, or lacks it. Only the `sender` adds the result.
     fn keeps_result(digests: &[Option<u128>], sender: usize) -> bool {
         let mut merge = Merge::new(&query(9));
@@ -178,19 +178,19 @@ fn a_merge_past_a_cut_list_is_noticed() {
 }
 
 #[test]
-fn a_page_of_deleted_items_that_ends_the_list_is_noticed() {
+fn a_page_of_deleted_items_does_not_end_the_list() {
     assert_eq!(list(query(2), &[(2, live("abc"))], |key| key == b"c"), ["c"]);
 }
 
 #[test]
-fn records_with_other_names_in_a_list_are_noticed() {
+fn a_list_omits_records_with_other_names() {
     let others = [("views", Some(&b"anna"[..]), "k"), ("carts", Some(b"ann"), "k"), ("views", None, "ann\0k")];
     let others = others.map(|(bucket, group, key)| stored_at(&Address::named(bucket, group, key.into()), State::Live));
     assert_eq!(select(&query(9), &others), OwnerList::default());
 }
 
 #[test]
-fn counting_an_owner_with_an_unreadable_record_is_noticed() {
+fn an_owner_with_an_unreadable_record_does_not_count() {
     let (mut records, mut merge) = (live("ab"), Merge::new(&query(9)));
     *records[0].1.last_mut().unwrap() ^= 1;
     assert!(!merge.add(select(&query(9), &records)));
@@ -198,7 +198,7 @@ fn counting_an_owner_with_an_unreadable_record_is_noticed() {
 }
 
 #[test]
-fn a_list_by_a_minority_of_an_earlier_configuration_is_noticed() {
+fn a_minority_of_an_earlier_configuration_does_not_list() {
     /// Whether node 1 may list a partition that it has not received yet, while all these configurations are active.
     fn may_list(configurations: &[&[u16]]) -> bool {
         let layout = |slots: &[u16]| Layout { slots: slots.into(), ..Layout::round_robin(5, 0, slots.len() as u8) };
@@ -232,7 +232,7 @@ fn items_that_share_a_short_id_are_noticed() {
 }
 
 #[test]
-fn items_without_the_properties_of_their_bucket_are_noticed() {
+fn items_have_the_properties_of_their_bucket() {
     let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
     let layout = Layout { buckets: [("views".into(), strong.clone())].into(), ..Layout::round_robin(3, 0, 3) };
     assert!(layout.is_strong("views+") && layout.bucket("views+") == strong);
@@ -249,7 +249,7 @@ fn every_listed_member_is_a_candidate_once_although_owners_have_different_scores
     }
     let merged = merge.finish();
     let members: Vec<_> = merged.items.iter().map(|item| Position::decode(&item.sort_key).member).collect();
-    assert_eq!((members.concat(), merged.next()), (b"abdc".to_vec(), Some(at((5, "c")))));
+    assert_eq!((members.concat(), merged.last.clone()), (b"abdc".to_vec(), Some(at((5, "c")))));
 
     // b and d have traded places, and each was read while it was high.
     let mut page = TopPage::new(&query);
@@ -295,7 +295,7 @@ fn an_item_that_no_listed_owner_has_a_value_of_is_read_unless_they_agree_on_its_
             merge.add(list);
         }
         let merged = merge.finish();
-        assert_eq!(merged.next(), Some("b".into()));
+        assert_eq!(merged.last.clone(), Some("b".into()));
         merged.items.into_iter().map(|item| item.sort_key).collect::<Vec<_>>()
     };
     assert_eq!(candidates([[1, 2], [2, 0]]), ["a"]);

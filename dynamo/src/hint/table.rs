@@ -139,10 +139,7 @@ impl<R: HintRows> Work<'_, R> {
         };
         self.detect_lost_state(stored.as_ref(), &incoming)?;
         let before = stored.as_ref().map(|stored| (stored.bytes.len(), stored.record.digest));
-        let mut object = match stored {
-            Some(stored) => stored.record.object,
-            None => Object::new(),
-        };
+        let mut object = stored.map_or_else(Object::new, |stored| stored.record.object);
         object.merge(&incoming);
         let encoded = record::encode(&address, &object);
         if before.is_some_and(|(_, digest)| digest == record::digest(&encoded)) {

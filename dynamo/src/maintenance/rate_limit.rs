@@ -84,7 +84,6 @@ impl RateLimiter {
             return 0;
         }
         let now_us = now.0 * 1_000;
-
         let add = |paid_at_us: u64| paid_at_us.clamp(now_us, now_us + DEBT_MAX_MS * 1_000) + cost_us;
         let (Ok(before) | Err(before)) = self.paid_at_us.fetch_update(Relaxed, Relaxed, |before| Some(add(before)));
         add(before) - now_us

@@ -335,7 +335,6 @@ impl Audit {
     fn block(&mut self) {
         let failed = self.failures.keys().filter(|node| !self.absent.contains_key(node));
         let mut absent: BTreeMap<_, _> = failed.map(|node| (*node, self.clearance(*node).strays)).collect();
-
         if absent.values().any(Option::is_some) {
             self.clearances.add_custody(&self.ring, self.custody, &mut absent);
         }

@@ -131,8 +131,8 @@ impl Participant {
     /// Continues with the mark that the node's stored settings reserve.
     #[must_use]
     pub fn resume(mut self, settings: &Settings) -> Self {
-        let stored = settings.get(SETTING_MARK);
-        self.mark.count = stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        self.mark.count =
+            settings.get(SETTING_MARK).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
         self
     }
 

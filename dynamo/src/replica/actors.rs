@@ -89,7 +89,8 @@ impl Actors {
         name[..8].copy_from_slice(&self.taken.to_le_bytes());
         name[8..12].copy_from_slice(&prefix.to_le_bytes());
         name[12] = bits;
-        let digest = blake3::keyed_hash(&self.nonce.0, &name);
+        let nonce = if bug::is_on(Bug::ActorWithoutNonce) { &[0; 32] } else { &self.nonce.0 };
+        let digest = blake3::keyed_hash(nonce, &name);
         let mut actor = [0; 8];
         actor.copy_from_slice(&digest.as_bytes()[..8]);
         Actor(u64::from_le_bytes(actor))

@@ -112,7 +112,6 @@ impl Replica {
         let most = records_max.clamp(1, DELETIONS_MAX) as usize;
         let listed = rows.listed(&range.first_key(), &range.last_key(), most)?;
         // The replica is no longer complete, and a later copy starts from the beginning.
-
         let mut after = PartitionRow { full_epoch: 0, copied: 0, writer: None, ..before };
         for listed in &listed {
             remove(rows, &mut after, listed)?;

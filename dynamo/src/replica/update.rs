@@ -135,7 +135,6 @@ pub(super) fn mint(
         touched
     } else {
         let inner = minter.next_inner(dot, &joined.state);
-
         let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
         let attempt = Attempt {
             dot: inner,

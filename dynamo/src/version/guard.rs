@@ -158,8 +158,7 @@ impl Object {
     /// Spends the fenced pins that a write at `clock` has read. No other write may: the operation may have a duplicate
     /// elsewhere, which has replaced the write that overwrote it here.
     pub(super) fn spend_read_pins(&mut self, seen: &GuardSummary, clock: u64) {
-        let listed = seen.unspent.clone();
-        for [hash, pinned] in listed.unwrap_or_else(|| self.overwritten_pins(seen.fence)) {
+        for [hash, pinned] in seen.unspent.clone().unwrap_or_else(|| self.overwritten_pins(seen.fence)) {
             if pinned < clock {
                 self.guard.get_or_insert_default().insert(Pin::spent(hash, pinned));
             }

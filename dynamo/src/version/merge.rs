@@ -33,7 +33,6 @@ impl Object {
         if self.versions.len() > 1 && self.versions.iter().any(|version| !other.context.covers(version.dot)) {
             self.lift_ended_ttls();
         }
-
         self.forget(Memory::DEFAULT);
         self.forget_spent();
     }
@@ -88,7 +87,6 @@ impl Object {
             self.revise_duplicates();
             self.spend_pins();
         }
-
         if self.versions.len() < 2 {
             return;
         }
@@ -110,7 +108,6 @@ impl Object {
     fn is_spent_duplicate(&self, version: &Version) -> bool {
         let pin = self.pin_of(version);
         let is_fenced = pin.is_some_and(|pin| pin.is_fenced);
-
         let mut trusted = self.spent.iter().take_while(|known| !is_fenced || known.clock & RAISED == 0);
         let entry = version.fingerprint().and_then(|hash| trusted.find(|known| known.hash == hash));
         let clocks = [entry.map(|entry| entry.clock), pin.map(|pin| pin.spent_clock()).filter(|clock| *clock > 0)];

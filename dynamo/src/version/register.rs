@@ -223,7 +223,6 @@ impl Object {
         if theirs.outranks(&ours) {
             let promised = ours.register.map_or_else(Ballot::default, |register| register.promised);
             let applied = theirs.register.map_or_else(Vec::new, |register| register.applied);
-
             ours = Self { register: Some(Register { applied, promised, is_accepted: false }), ..theirs };
         }
         *self = ours;

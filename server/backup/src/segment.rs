@@ -125,7 +125,6 @@ impl Range {
             let mut records = BTreeMap::new();
             for (segment, object) in range.segments.iter().zip(objects) {
                 let (Index { added, removed }, new) = segment.open(key.as_ref(), &object, span)?;
-
                 for id in &removed {
                     records.remove(id);
                 }

@@ -8,7 +8,6 @@
 mod accepting;
 mod arrival;
 mod batch;
-
 mod changes;
 mod conditions;
 mod console;

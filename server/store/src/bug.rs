@@ -9,7 +9,7 @@ pub(crate) enum Bug {
     ShowBeforeFlush,
     /// The journal lets go of records when their checkpoint begins, not when it has ended.
     ReleaseBeforeCheckpoint,
-    /// A checkpoint does not store up to where the tables have the journal.
+    /// A write that bypasses the overlays does not store up to where the tables have the journal.
     ForgetPosition,
     /// The journal has a value as its difference from one that a running checkpoint takes out of the journal.
     DeltaOfFrozen,

@@ -86,7 +86,8 @@ def command(program, url):
 
 
 def check_refusals(proxy, expected):
-    refused = re.findall(r'^quorate_redis_refusals_total\{command="(.*)"\}', proxy.fetch("/metrics"), re.MULTILINE)
+    nonzero = r'^quorate_redis_refusals_total\{command="(.*)"\} [1-9]'
+    refused = re.findall(nonzero, proxy.fetch("/metrics"), re.MULTILINE)
     assert sorted(refused) == expected
     assert ("maint_notifications" in proxy.log().lower()) == (expected == PROBE)
 

@@ -533,9 +533,7 @@ impl PaxosRound {
             return self.abandon(failure, state, shared);
         }
         match self.phase {
-            Phase::Waiting(due) if due <= shared.now => {
-                self.prepare(state, shared);
-            }
+            Phase::Waiting(due) if due <= shared.now => self.prepare(state, shared),
             Phase::ReadStage if self.waits_until.is_some() => return self.conclude(state, shared),
             Phase::ReadStage if self.may_hedge() && shared.take_hedge() => {
                 shared.counters.hedges += 1;

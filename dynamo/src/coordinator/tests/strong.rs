@@ -188,7 +188,7 @@ fn a_settling_read_makes_owners_refuse_the_proposals_that_are_still_on_their_way
 }
 
 #[test]
-fn a_refusal_that_hides_an_earlier_proposal_is_noticed() {
+fn a_refusal_reports_an_earlier_proposal() {
     let (mut voting, stamp) = (Voting::new(), crate::hlc::clock_of(WALL_MS));
     let put = |voting: &mut Voting, op_id| {
         let action =

@@ -222,7 +222,7 @@ fn after_a_late_change(nodes: &[usize]) -> World {
 }
 
 #[test]
-fn an_overwritten_change_that_is_delivered_late_is_noticed() {
+fn an_overwritten_change_is_not_delivered_late() {
     let mut world = after_a_late_change(&[2]);
     world.answer(&[2]);
     assert_eq!(world.shown, [2]);
@@ -255,7 +255,7 @@ fn a_resumed_watch_does_not_deliver_the_old_copies_of_a_slow_replica() {
 }
 
 #[test]
-fn votes_that_are_dropped_after_a_timeout_are_noticed() {
+fn votes_outlast_a_timeout() {
     let mut world = World::new(3);
     world.log(&[0], &version(1, 5));
     world.wait(100 * SETTLE_AFTER_MS);
@@ -413,7 +413,7 @@ fn a_gap_that_ends_when_the_connection_breaks_is_noticed() {
 }
 
 #[test]
-fn a_gap_that_closes_while_a_write_is_in_flight_is_noticed() {
+fn a_gap_stays_open_while_a_write_is_in_flight() {
     let mut world = World::new(3);
     world.nodes[1].is_writing = true;
     world.log(&[0], &version(1, 0));
@@ -459,7 +459,7 @@ fn remove_two(world: &mut World) {
 }
 
 #[test]
-fn nodes_that_leave_without_a_gap_are_noticed() {
+fn a_node_that_leaves_opens_a_gap() {
     let mut world = World::new(5);
     remove_two(&mut world);
     world.resume();

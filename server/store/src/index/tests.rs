@@ -2,7 +2,6 @@
 //! Costs are measured by counting reads, never by timing.
 
 mod bounds;
-
 mod damage;
 mod expiry;
 mod feed;

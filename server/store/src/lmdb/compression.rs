@@ -72,7 +72,7 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
             let Copies { names, mut sound } = dictionaries::copies(&pages, &bucket)?;
             let missing = COPIES.saturating_sub(sound.iter().filter(|copy| Some(*copy) == sound.last()).count());
             let dictionary = if missing == 0 || has_room { sound.pop().or_else(train) } else { None };
-            if let Some(dictionary) = dictionary.as_ref() {
+            if let Some(dictionary) = &dictionary {
                 if missing > 0 && !names.is_empty() {
                     tracing::warn!(%bucket, "replacing a damaged copy of a compression dictionary; check the disk");
                 }

@@ -100,9 +100,11 @@ pub(crate) fn start(
         polling: Polling::new(config.busy_poll),
         feed: FeedState { run: xxh3_64(&nonce), changed: feed_changed, trimmed_at: Instant::now(), appended_bytes: 0 },
     };
-    let run = move || writer.run_guarded();
 
-    thread::Builder::new().name(name).spawn(run).map_err(OpenError::io(path, "could not start the writer"))
+    thread::Builder::new()
+        .name(name)
+        .spawn(move || writer.run_guarded())
+        .map_err(OpenError::io(path, "could not start the writer"))
 }
 
 impl Writer {

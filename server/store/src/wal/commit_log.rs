@@ -678,7 +678,6 @@ impl Checkpointer {
         let (overlays, frozen) = mpsc::channel::<Checkpoint>();
         let (results_in, results) = mpsc::channel();
         let name = part.to_owned();
-
         let run = move || {
             for Checkpoint { overlay, end, provision } in frozen {
                 let stored = overlay.read(|changes| store_in_parts(&tables, changes, end));

@@ -27,7 +27,7 @@ const REPLAY_BYTES: u64 = 4 << 30;
 const REPLAYED_OVERLAYS_MAX: u64 = 3;
 
 /// Called with the end position and the content of each record.
-type RecordVisitor<'v> = dyn FnMut(Position, &[u8]) -> Result<(), OpenError> + 'v;
+type RecordVisitor<'v> = dyn FnMut(&[u8]) -> Result<(), OpenError> + 'v;
 
 /// A journal that was opened.
 pub(crate) struct RecoveredJournal<D: Disk = Folder> {
@@ -82,9 +82,9 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
     let from = checkpoint_position(tables, path)?;
     let read = |visit: &mut RecordVisitor<'_>| {
         let mut visited = Ok(());
-        let opened = open_journal(from, &mut |end, record| {
+        let opened = open_journal(from, &mut |_, record| {
             if visited.is_ok() {
-                visited = visit(end, record);
+                visited = visit(record);
             }
         });
         let journal = opened.map_err(OpenError::journal)?;
@@ -93,13 +93,13 @@ pub(super) fn open_with<T: Journalled, D: Disk>(
     let damage = tables.mapping().state.findings.damage.as_ref().map(ToString::to_string);
     let changes = Changeset::default();
     let mut replay = Replay { tables, path, limits, changes, damage, has_spilled: false, is_disk_full: false };
-    let mut journal = read(&mut |_, record| if replay.exceeds_memory() { Ok(()) } else { replay.add(record) })?;
+    let mut journal = read(&mut |record| if replay.exceeds_memory() { Ok(()) } else { replay.add(record) })?;
     if replay.exceeds_memory() {
         // This takes a second pass, because records are known to be complete and durable only after the first.
         tracing::info!(path = %path.display(), "the journal exceeds the memory limit; replaying it in batches");
         drop(journal);
         replay.changes = Changeset::default();
-        journal = read(&mut |_, record| replay.add_and_spill(record))?;
+        journal = read(&mut |record| replay.add_and_spill(record))?;
     }
     if journal.end() > from {
         let in_background = replay.can_defer();

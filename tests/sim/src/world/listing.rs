@@ -215,7 +215,7 @@ impl World {
         else {
             return;
         };
-        let (items, next) = (self.items_in(&query), merged.next());
+        let (items, next) = (self.items_in(&query), merged.last.clone());
         self.figures.sometimes.pages += 1;
         self.figures.sometimes.pages_empty += u64::from(found.is_empty() && next.is_some());
         let (covered, rest) = items

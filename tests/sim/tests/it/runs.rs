@@ -386,6 +386,18 @@ fn scripted(seed: u64, script: Script, sizes: &[usize]) -> Plan {
     plan
 }
 
+/// Each value fills the record that one owner may write, so a merge of two regions is larger than one ring allows.
+#[test]
+fn concurrent_values_of_the_largest_size_cross_regions() {
+    let mut plan = Plan { operations: 12, think_ms: 1_500, ..scripted(1, Script::MissTouch, &[1, 1]) };
+    plan.faults.set(Fault::RegionCut, 3_000);
+    let regions = plan.regions.as_mut().expect("the plan has regions");
+    regions.script = None;
+    regions.latency_ms = 100;
+    regions.value_bytes = 4 << 20;
+    sound(plan);
+}
+
 #[test]
 fn regions_reap_without_an_absent_gateway_and_refuse_what_it_held() {
     for (ring, sizes) in [[7, 1], [1, 7]].iter().enumerate() {

@@ -153,7 +153,7 @@ fn an_unreadable_record_blocks_its_group_until_it_is_rebuilt() {
 }
 
 #[test]
-pub(super) fn a_new_bucket_index_reports_unreadable_records_and_hides_none() {
+fn a_new_bucket_index_reports_unreadable_records_and_hides_none() {
     let node = Fixture::unprepared();
     node.put(keys("default", 0..300).chain(keys("small", 0..5)), 0);
     let mut damaged: Vec<StoreKey> = keys("default", 0..1).chain(keys("small", 0..1)).map(|it| it.store_key).collect();

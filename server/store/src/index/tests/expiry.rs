@@ -115,7 +115,7 @@ fn partition() -> View {
 }
 
 #[test]
-pub(super) fn a_sweep_reads_only_what_is_due_also_after_a_restart_or_a_crash() {
+fn a_sweep_reads_only_what_is_due_also_after_a_restart_or_a_crash() {
     for live in [100, 3_000] {
         let mut node = Fixture::new().built();
         node.put(keys("default", 0..live), 0);
@@ -228,7 +228,7 @@ fn an_existing_store_is_swept_whole_before_during_and_after_its_build() {
 }
 
 #[test]
-pub(super) fn an_index_is_rebuilt_after_a_release_without_it_has_written() {
+fn an_index_is_rebuilt_after_a_release_without_it_has_written() {
     let node = Fixture::new().built();
     node.put((0..20).map(item), 365 * DAY_MS);
     node.bypass_index(|| {
@@ -241,7 +241,7 @@ pub(super) fn an_index_is_rebuilt_after_a_release_without_it_has_written() {
 }
 
 #[test]
-pub(super) fn a_stale_entry_is_read_once_and_does_not_select_its_renewed_key() {
+fn a_stale_entry_is_read_once_and_does_not_select_its_renewed_key() {
     let mut node = Fixture::new().built();
     node.put([item(0)], 1_000);
     node.delete([item(1)]);
@@ -252,7 +252,7 @@ pub(super) fn a_stale_entry_is_read_once_and_does_not_select_its_renewed_key() {
 }
 
 #[test]
-pub(super) fn a_correction_does_not_undo_a_later_write() {
+fn a_correction_does_not_undo_a_later_write() {
     let mut node = Fixture::new().built();
     node.put([item(0)], 1_000);
     let judged = node.record(0);
@@ -263,7 +263,7 @@ pub(super) fn a_correction_does_not_undo_a_later_write() {
 }
 
 #[test]
-pub(super) fn a_scrub_restores_lost_and_damaged_entries() {
+fn a_scrub_restores_lost_and_damaged_entries() {
     let node = Fixture::new().built();
     node.put((0..5).map(item), 1_000);
     node.harm(&EXPIRY, 5, |key, _| key.clear());
@@ -277,7 +277,7 @@ pub(super) fn a_scrub_restores_lost_and_damaged_entries() {
 }
 
 #[test]
-pub(super) fn on_a_full_disk_a_delete_adds_no_entry_and_has_sweeps_walk_instead() {
+fn on_a_full_disk_a_delete_adds_no_entry_and_has_sweeps_walk_instead() {
     let node = Fixture::new().built();
     node.write([node.mint(item(0), Content::Tombstone, 0)]);
     let (store_key, tombstone) = (item(0).store_key, node.record(0));

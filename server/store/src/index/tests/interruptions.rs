@@ -45,7 +45,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-pub(super) fn a_half_built_index_is_not_served_and_misses_no_write_with_or_without_a_crash() {
+fn a_half_built_index_is_not_served_and_misses_no_write_with_or_without_a_crash() {
     let (node, all) = (Fixture::unprepared(), Query { limit: 5_000, ..page() });
     // More items than one build step indexes.
     node.put((0..4_200).map(item), 0);
@@ -87,7 +87,7 @@ fn a_correction_that_a_crash_interrupts_is_finished_by_the_next_list_or_scrub() 
 }
 
 #[test]
-pub(super) fn retries_of_a_list_that_times_out_get_further_until_one_succeeds() {
+fn retries_of_a_list_that_times_out_get_further_until_one_succeeds() {
     let mut node = Fixture::unprepared();
     node.put((0..2_200).map(item), 1_000);
     node.put((2_200..2_220).map(item), 0);

@@ -66,7 +66,7 @@ fn check(node: &Fixture, random: &mut Random) {
 }
 
 #[test]
-pub(super) fn lists_scans_and_rankings_equal_a_walk_of_the_records() {
+fn lists_scans_and_rankings_equal_a_walk_of_the_records() {
     for seed in 0..3 {
         let (mut node, random) = (Fixture::new(), &mut Random::new(seed));
         node.write(keys("default", 0..100).map(|address| node.mint(address, value(vec![0_u8; 10_000]), 0)));

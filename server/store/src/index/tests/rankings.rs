@@ -82,7 +82,7 @@ fn increment(by: i64) -> Update {
 }
 
 #[test]
-pub(super) fn a_warm_ranking_follows_adds_siblings_wrong_types_and_the_clock() {
+fn a_warm_ranking_follows_adds_siblings_wrong_types_and_the_clock() {
     let mut node = Fixture::new();
     node.write([node.add(item(0), 6, 0), node.add(item(1), 10, 5_000), node.add(item(2), 1, 0)]);
     assert_eq!(node.check_ranking(&page()), [10, 6, 1]);
