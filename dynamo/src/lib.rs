@@ -1,6 +1,6 @@
 //! The replication protocol of Amazon's Dynamo (DeCandia et al., SOSP 2007), as pure state machines.
 //!
-//! `docs/concepts/protocol.md` explains the protocol, and `docs/reference/glossary.md` defines its terms.
+//! `docs/design/` explains the protocol, and `docs/reference/glossary.md` defines its terms.
 //!
 //! # From the paper to the modules
 //!

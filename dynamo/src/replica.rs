@@ -156,7 +156,7 @@ impl WriteOperation {
     }
 }
 
-/// A step of rebalancing a partition (`docs/concepts/protocol.md`, "Rebalancing"). Each is durable before it is answered, and
+/// A step of rebalancing a partition (`docs/design/membership.md`, "Rebalancing"). Each is durable before it is answered, and
 /// stores only facts that remain true, so an interrupted move can continue from any step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveOperation {

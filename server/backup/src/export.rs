@@ -12,7 +12,7 @@ use std::{
 };
 
 use admin::{AdminError, backup::BackupSummary};
-use dynamo::{ident::StoreKey, record};
+use dynamo::ident::StoreKey;
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 
 use crate::{

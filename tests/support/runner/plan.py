@@ -267,7 +267,7 @@ class Plan:
         yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
         yield Job("lint: oldest Rust", ["tests/repo/oldest-rust"], Lane.CARGO, is_long=True)
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
-        # For the whole workspace: for the simulator alone, its dependencies would be compiled again with fewer features.
+        # For the simulator alone, its dependencies would be compiled again with fewer features.
         failpoints = [*CARGO_TEST, "--features", "quorate-sim/bugs", "--test", "failpoints"]
         yield Job("failpoints", failpoints, Lane.CARGO, Format.LIBTEST, is_long=True)
         for way, missing in (("pip", self._no_python), ("cargo", None), ("npm", self._no_node)):
