@@ -103,7 +103,7 @@ pub(crate) struct Settings {
     /// Whether operations go to random nodes instead of owners of their keys.
     pub(crate) random_node: bool,
     /// The time since the Unix epoch when the engine is created. With `None`, writes have no stamps or limits, like
-    /// those of an older client.
+    /// those of a custom client.
     pub(crate) wall: Option<Duration>,
 }
 

@@ -32,7 +32,7 @@ pub struct MachineSettings {
     pub in_flight_max: usize,
     /// The client's own zone.
     pub zone: Option<String>,
-    /// The client's initial time since the Unix epoch. `None` simulates an older client, whose writes carry none of the
+    /// The client's initial time since the Unix epoch. `None` simulates a custom client, whose writes carry none of the
     /// timestamps by which nodes recognize retries and reject late attempts.
     pub wall: Option<Duration>,
 }

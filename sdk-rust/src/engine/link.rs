@@ -69,7 +69,7 @@ pub(crate) struct Link {
     pub(super) paced_until: Instant,
     /// The end of a backoff that the node has requested.
     pub(super) avoid_until: Option<Instant>,
-    /// When the node last reported its time, and that time in milliseconds since 1970; 0 for an older node.
+    /// When the node last reported its time, and that time in milliseconds since 1970; 0 until it has.
     pub(super) clock: (Instant, u64),
     pub(super) silence: Silence,
     pub(super) dirty: bool,

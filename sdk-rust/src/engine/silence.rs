@@ -118,7 +118,8 @@ impl Engine {
     pub(super) fn detour(&mut self, ticket: OperationTicket, link: LinkId) -> Option<LinkId> {
         let (target, entry) = (&self.links[link.0], self.table.get(ticket)?);
         let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::NewWrites };
-        // An older or a distant node would not catch up afterward, and its next puts would become siblings.
+        // A distant node, or one whose time is unknown, would not catch up afterward, and its next puts would become
+        // siblings.
         let is_bound = || entry.kind == Kind::Write && (target.clock.1 == 0 || !self.locality.distance.is_zero());
         // Two coordinators would miss each other's updates, so those leave a node only once an attempt has failed.
         let is_update = entry.submission.operation.expects_no_change() && entry.last_error.is_none();

@@ -38,7 +38,7 @@ pub(super) struct Seen {
 pub(super) struct SeenKey {
     /// A causal context that covers every version that was seen.
     pub(super) context: CausalContext,
-    /// The timestamps of writes that left siblings before cluster version 4, when their replies had no context.
+    /// The timestamps of writes whose replies had no context.
     pub(super) clocks: Vec<u64>,
     /// When the newest version that was seen was written, in seconds since 1970.
     pub(super) newest_s: u64,
