@@ -373,6 +373,11 @@ impl Coordinator {
             self.put_order.insert(position, None);
         }
         self.set_timers(slot);
+        let state = &mut self.operations[slot].state;
+        if let Some(due) = state.wake_at.take() {
+            let calls = state.calls;
+            self.wake_at(due, calls);
+        }
     }
 
     /// Wakes the operations whose deadline or next hedge is due.

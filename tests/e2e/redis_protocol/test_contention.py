@@ -87,6 +87,16 @@ def test_a_command_that_loses_to_increments_holds_up_only_its_own_connection(clu
         assert loser.reply() <= int(call("GET", name))
 
 
+def test_commands_that_replace_a_busy_counter_succeed_and_lose_no_increment(cluster: Cluster) -> None:
+    with Proxy(cluster.endpoints, "--database=0=data", timeout="5s") as proxy, proxy.connect() as call:
+        with incrementing(cluster, "taken") as sums:
+            taken = [int(call("GETSET", "taken", 0)) for _ in range(5)]
+            assert [call("EXPIRE", "taken", 9000), call("PERSIST", "taken")] == [1, 1]
+        assert sum(taken) + int(call("GET", "taken")) == len(sums)
+        with incrementing(cluster, "deleted"):
+            assert call("DEL", "deleted") == 1
+
+
 def test_a_contended_counter_can_expire_change_its_type_and_be_watched(cluster: Cluster) -> None:
     with (
         Proxy(cluster.endpoints, "--database=0=data", timeout="10s") as proxy,

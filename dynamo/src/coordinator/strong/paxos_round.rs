@@ -18,7 +18,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    proposal::{Change, Decision, Mutation, Round, Rules},
+    proposal::{Change, Decision, Expected, Mutation, Round, Rules},
     registers::{Accepted, Lead, Place, QueueEvent},
     replies,
 };
@@ -94,6 +94,8 @@ struct Proposal {
 enum Phase {
     /// Waits in the queue for the turn, or for another operation's round to decide it.
     Queued,
+    /// An increment that joins the queue at this time, to let a compare-and-set pass.
+    Paused(Tick),
     ReadStage,
     Preparing,
     Accepting,
@@ -144,6 +146,12 @@ impl PaxosRound {
         // A waiter that polls mostly finds the lock taken, which a read shows without writing to any disk.
         if deciding.is_plain_read(state) || waiter.is_some_and(|waiter| waiter.waited_ms > 0) {
             deciding.read(state, shared);
+        } else if let Some(Change { mutation: Mutation::Add(_), .. }) = deciding.change
+            && let Some(end) =
+                shared.registers.pauses.end(state.operation.address.store_key, shared.now, state.deadline)
+        {
+            deciding.phase = Phase::Paused(end);
+            state.wake_at = Some(end);
         } else {
             deciding.join_queue(state, shared);
         }
@@ -198,6 +206,7 @@ impl PaxosRound {
         match notice {
             QueueEvent::Decided { decision, is_in_doubt, accepted } => {
                 self.place = None;
+                self.note_contention(&decision, state, shared);
                 return self.answer((decision, is_in_doubt), &accepted.value, accepted.receipt.clone(), state, shared);
             }
             // A read is repeated first: the concurrent write that it saw may have finished.
@@ -209,6 +218,16 @@ impl PaxosRound {
             QueueEvent::Turn => self.propose_or_prepare(state, shared),
         }
         Transition::Wait
+    }
+
+    fn note_contention(&self, decision: &Decision, state: &OperationState, shared: &mut Shared) {
+        let Some(Change { mutation: Mutation::Set(_, Expected::Version(_)), .. }) = self.change else { return };
+        let store_key = state.operation.address.store_key;
+        match decision {
+            Decision::Conflict { .. } => shared.registers.pauses.on_conflict(store_key, shared.now),
+            Decision::Applied { .. } => shared.registers.pauses.on_success(store_key),
+            Decision::Read | Decision::Invalid(_) | Decision::Refused(_) => {}
+        }
     }
 
     /// Begins a phase with new call ids: an answer to an earlier request must not count as one to this.
@@ -399,7 +418,7 @@ impl PaxosRound {
         let is_granted = match self.phase {
             Phase::ReadStage => true,
             Phase::Preparing => promised == self.ballot,
-            Phase::Accepting | Phase::Queued | Phase::Waiting(_) => false,
+            Phase::Accepting | Phase::Queued | Phase::Paused(_) | Phase::Waiting(_) => false,
         };
         self.is_outbid |= !is_granted;
         self.is_divided |= is_granted && !is_first && ballot != self.current.ballot();
@@ -534,13 +553,19 @@ impl PaxosRound {
         }
         match self.phase {
             Phase::Waiting(due) if due <= shared.now => self.prepare(state, shared),
+            Phase::Paused(end) if end <= shared.now => self.join_queue(state, shared),
             Phase::ReadStage if self.waits_until.is_some() => return self.conclude(state, shared),
             Phase::ReadStage if self.may_hedge() && shared.take_hedge() => {
                 shared.counters.hedges += 1;
                 let next = self.untried().iter().next();
                 next.into_iter().for_each(|replica| self.read_from(replica, state, shared));
             }
-            Phase::Queued | Phase::ReadStage | Phase::Preparing | Phase::Accepting | Phase::Waiting(_) => {}
+            Phase::Queued
+            | Phase::Paused(_)
+            | Phase::ReadStage
+            | Phase::Preparing
+            | Phase::Accepting
+            | Phase::Waiting(_) => {}
         }
         Transition::Wait
     }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    increment_pauses::IncrementPauses,
     lock_queue::LockQueue,
     proposal::{Change, Decision, Mutation, Round},
 };
@@ -79,6 +80,7 @@ pub(in crate::coordinator) struct Registers {
     queues: BTreeMap<StoreKey, Queue>,
     notices: VecDeque<(Place, QueueEvent)>,
     pub(in crate::coordinator) locks: LockQueue,
+    pub(in crate::coordinator) pauses: IncrementPauses,
     leads: BTreeMap<StoreKey, Lead>,
     lead_bytes: usize,
     /// A counter that numbers operations without an ID, queue positions, and prepare requests.
