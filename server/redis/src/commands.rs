@@ -157,7 +157,7 @@ fn add(text: Option<&Bytes>, amount: i64) -> Result<i64, Reply> {
     sum.ok_or_else(|| error("ERR increment or decrement would overflow"))
 }
 
-pub(crate) fn delete(state: &mut State, _: &[Bytes]) -> Result<Reply, Reply> {
+fn delete(state: &mut State, _: &[Bytes]) -> Result<Reply, Reply> {
     let exists = state.entry().is_some();
     if exists {
         state.replace(None);

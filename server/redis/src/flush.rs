@@ -9,11 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream::FuturesUnordered};
 use quorate::{buckets::list_options, hlc};
-use tokio::{
-    sync::{oneshot, watch},
-    task::spawn_local,
-    time::sleep,
-};
+use tokio::{sync::watch, task::spawn_local, time::sleep};
 
 use crate::{
     commands::is,
@@ -27,8 +23,12 @@ use crate::{
 /// The allowance for the difference between the clocks of synchronized nodes.
 const SKEW_MS: u64 = 10;
 
-/// How many times a flush begins, if it keeps timing out. Its deletes are conditional, so repeating them is harmless.
+/// How many times a flush begins, if it keeps timing out and its caller was not told `OK`. Its deletes are conditional,
+/// so repeating them is harmless.
 const PASSES_MAX: usize = 4;
+
+/// The pause before each further pass, so that an outage causes no busy loop.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The flushes of all users that have begun and not ended, each with its bucket.
 #[derive(Clone, Default)]
@@ -69,8 +69,8 @@ impl Flushes {
     }
 }
 
-/// `OK` always means that the keys are gone. At its deadline, a plain `FLUSHDB` replies that it is still at work, but
-/// `FLUSHDB ASYNC` has no time limit once it has begun.
+/// Replies by the deadline, because a resend would delete the keys that were written since. If keys remain then, a plain
+/// `FLUSHDB` is in doubt. `FLUSHDB ASYNC` replies `OK`, and these queues take the remaining keys for absent.
 pub(crate) async fn flush(
     queues: &Rc<Queues>,
     flushes: &Flushes,
@@ -94,36 +94,52 @@ pub(crate) async fn flush(
         return Err(refusal(format!("bucket {name} has deletion protection; nothing was changed")));
     }
     flushes.begin(name, deadline);
-    let ((sender, receiver), queues, flushes) = (oneshot::channel(), Rc::clone(queues), flushes.clone());
-    spawn_local(async move {
-        // Whoever sees a key vanish and then writes must get a later clock.
-        sleep(Duration::from_millis((began_ms + SKEW_MS).saturating_sub(queues.now_ms() as u64))).await;
-        let (result, bucket) = (delete_all(&queues, began_ms).await, queues.bucket.name());
-        flushes.end(bucket, deadline);
-        // After the deadline, even the caller of `FLUSHDB ASYNC` may be gone.
-        match &result {
-            _ if !deadline.left().is_zero() => {}
-            Ok(()) => tracing::info!(bucket, "FLUSHDB has finished"),
-            Err(reply) => tracing::warn!(bucket, error = %reply.message(), "FLUSHDB has failed; repeat it"),
+    let task = spawn_local(run(Rc::clone(queues), flushes.clone(), began_ms, deadline));
+    match deadline.limit(task).await {
+        Some(Ok(result)) => result.map(|()| OK),
+        None if is_async && time_until_later_clocks(queues, began_ms).is_zero() => {
+            queues.flushed_ms.update(|flushed_ms| flushed_ms.max(Some(began_ms)));
+            Ok(OK)
         }
-        drop(sender.send(result));
-    });
-    let result = if is_async { Some(receiver.await) } else { deadline.limit(receiver).await };
-    let unfinished = || {
-        in_doubt("FLUSHDB is still deleting the keys that were written before it; the proxy logs when it has finished")
-    };
-    result.and_then(Result::ok).ok_or_else(unfinished)?.map(|()| OK)
+        Some(Err(_)) | None => Err(in_doubt(
+            "FLUSHDB is still deleting the keys that were written before it; the proxy logs when it has finished",
+        )),
+    }
+}
+
+/// Whoever gets `OK` or sees a key vanish, and then writes, must get a clock that the flush spares.
+fn time_until_later_clocks(queues: &Queues, began_ms: u64) -> Duration {
+    Duration::from_millis((began_ms + SKEW_MS).saturating_sub(queues.now_ms() as u64))
+}
+
+async fn run(queues: Rc<Queues>, flushes: Flushes, began_ms: u64, deadline: Deadline) -> Result<(), Reply> {
+    sleep(time_until_later_clocks(&queues, began_ms)).await;
+    let result = delete_all(&queues, began_ms).await;
+    let bucket = queues.bucket.name();
+    flushes.end(bucket, deadline);
+    queues.flushed_ms.update(|flushed_ms| flushed_ms.filter(|flushed_ms| *flushed_ms > began_ms));
+    // Until the deadline, the caller gets the result.
+    match &result {
+        _ if !deadline.left().is_zero() => {}
+        Ok(()) => tracing::info!(bucket, "FLUSHDB has finished"),
+        Err(reply) => tracing::warn!(bucket, error = %reply.message(), "FLUSHDB has failed; repeat it"),
+    }
+    result
 }
 
 async fn delete_all(queues: &Rc<Queues>, began_ms: u64) -> Result<(), Reply> {
     let _turn = queues.flushing.lock().await;
     let mut outcome = Outcome::default();
-    for _ in 0..PASSES_MAX {
+    for passes in 1.. {
         outcome.failure = None;
         delete_until_failure(queues, began_ms, &mut outcome).await;
         let may_pass = |reply: &Reply| ["TRYAGAIN", "INDOUBT"].iter().any(|code| reply.message().starts_with(code));
-        if !outcome.failure.as_ref().is_some_and(may_pass) {
+        let gives_up = passes >= PASSES_MAX && queues.flushed_ms.get().is_none();
+        if gives_up || !outcome.failure.as_ref().is_some_and(may_pass) {
             break;
+        }
+        if passes >= PASSES_MAX {
+            sleep(RETRY_PAUSE).await;
         }
     }
     outcome.check()

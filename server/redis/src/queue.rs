@@ -7,7 +7,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant, UNIX_EPOCH},
@@ -54,6 +54,9 @@ const DOUBLINGS_MAX: u32 = 4;
 const CONFLICTS_BEFORE_TRIALS: u32 = 3;
 const TRIAL_JOBS_MAX: usize = 16;
 
+/// How many contended counters are remembered. Forgetting one costs one conflict.
+const COUNTERS_MAX: usize = 256;
+
 /// The per-key queues of one user in one database.
 pub(crate) struct Queues {
     pub(crate) client: Client,
@@ -65,6 +68,11 @@ pub(crate) struct Queues {
     pub(crate) scans: Semaphore,
     /// Held by the `FLUSHDB` that is deleting.
     pub(crate) flushing: Mutex<()>,
+    /// Set while a `FLUSHDB` that has replied `OK` is deleting. Values that were written until this time count as absent.
+    pub(crate) flushed_ms: Cell<Option<u64>>,
+    /// The keys that have needed an [`Addition`]. Trying a compare-and-set first each time would look like starvation to
+    /// the nodes, which would pause the other clients' increments for it.
+    counters: RefCell<HashSet<Vec<u8>>>,
     /// The latest clock of the versions that were written, in milliseconds.
     pub(crate) written_ms: Cell<u64>,
     /// Whether the cluster has stopped accepting the user's token.
@@ -113,6 +121,8 @@ impl Queues {
             rounds,
             scans: Semaphore::new(SCANS_MAX),
             flushing: Mutex::default(),
+            flushed_ms: Cell::new(None),
+            counters: RefCell::default(),
             written_ms: Cell::new(0),
             is_rejected: Cell::new(false),
             waiting: RefCell::default(),
@@ -175,7 +185,9 @@ impl Queues {
     }
 
     async fn work_on(self: Rc<Self>, key: Bytes) {
-        let (mut conflicts, mut is_contended, mut lacked_bytes) = (0, false, 0);
+        let mut conflicts = 0;
+        let mut is_contended = self.counters.borrow().contains(&key[..]);
+        let mut lacked_bytes = 0;
         while self.waiting.borrow().get(&key).is_some_and(|jobs| !jobs.is_empty()) {
             let mut room = self.rounds.enter(lacked_bytes).await;
             let (again, has_conflicted) =
@@ -219,9 +231,15 @@ impl Queues {
                 return Again::default();
             }
         };
-        if let Some(conflicts) = conflicts.filter(|_| version.is_some())
+        let is_flushed = self.is_flushed(version.as_ref());
+        if is_flushed {
+            state = State::new(None, state.now_ms);
+        }
+        // A node would add to the flushed number.
+        if let Some(conflicts) = conflicts.filter(|_| version.is_some() && !is_flushed)
             && let Some((addition, count)) = self.find_addition(&jobs, &mut state, conflicts)
         {
+            self.remember_counter(key);
             return self.add(key, addition, jobs, count).await;
         }
         let read_bytes = state.memory_bytes();
@@ -245,6 +263,18 @@ impl Queues {
         };
         again.extend(later);
         (again, has_conflicted)
+    }
+
+    fn is_flushed(&self, version: Option<&Version>) -> bool {
+        version.zip(self.flushed_ms.get()).is_some_and(|(version, time_ms)| version.precedes(time_ms, self.now_ms()))
+    }
+
+    fn remember_counter(&self, key: &[u8]) {
+        let mut counters = self.counters.borrow_mut();
+        if counters.len() >= COUNTERS_MAX {
+            counters.clear();
+        }
+        counters.insert(key.to_vec());
     }
 
     /// Returns the jobs that wait for the round's write, and those that must wait for the next round.

@@ -8,7 +8,7 @@ use quorate::{Context, hlc};
 
 use crate::{
     BUFFER_BYTES_MAX,
-    commands::{Command, delete},
+    commands::Command,
     reply::{OK, Reply, TOO_LARGE, refusal},
     script::{Call, TIME_MAX},
     state::{Entry, State},
@@ -19,6 +19,7 @@ pub(crate) enum Step {
     Command(&'static Command, Vec<Bytes>),
     Script(Rc<Call>),
     Store(Entry),
+    /// Deletes the stored value, even one that a flush hides. Its guard must show that there is one.
     Delete,
 }
 
@@ -103,7 +104,7 @@ impl Work {
 
 impl Version {
     /// A clock that is far in the future says nothing about the time of the write, and must not protect the key forever.
-    fn precedes(&self, time_ms: u64, now_ms: i64) -> bool {
+    pub(crate) fn precedes(&self, time_ms: u64, now_ms: i64) -> bool {
         let is_far_ahead = |written_ms| written_ms > now_ms as u64 + 2 * hlc::AHEAD_MS_MAX;
         self.written_ms.is_some_and(|written_ms| written_ms <= time_ms || is_far_ahead(written_ms))
     }
@@ -133,7 +134,10 @@ impl Step {
                 state.replace(Some(entry.clone()));
                 OK
             }
-            Self::Delete => delete(state, &[]).unwrap_or_else(|error| error),
+            Self::Delete => {
+                state.replace(None);
+                OK
+            }
         }
     }
 }

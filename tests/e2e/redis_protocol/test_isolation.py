@@ -74,16 +74,31 @@ def test_flushdb_spares_later_writes_even_after_its_deadline_and_if_it_is_resent
         flusher.socket.sendall(encode(["FLUSHDB", *options]))
         wait_until(lambda: call("EXISTS", *OLD[::30]) < len(OLD[::30]))
         assert call("MSET", *(part for key in later for part in (key, "new"))) == "OK"
-        time.sleep(2)
+        reply = flusher.reply()
+        assert reply == "OK" if options else reply.code == "INDOUBT"
         for database in (0, 1):
             error = resender.pipeline([["SELECT", database], ["FLUSHDB", *options]])[1]
             assert error.text.startswith("ERR an earlier FLUSHDB is still deleting")
         assert resender.pipeline([["SELECT", 2], ["FLUSHDB", "ASYNC"]]) == ["OK", "OK"]
-        reply = flusher.reply()
-        assert reply == "OK" if options else reply.code == "INDOUBT"
-        wait_until(lambda: any("has finished" in line and "INFO" in line for line in proxy.log().splitlines()))
+        wait_until(lambda: has_flushed(proxy))
         assert (call("MGET", *later), call("DBSIZE")) == ([b"new"] * len(later), len(later))
-        assert (flusher("FLUSHDB", "ASYNC"), call("DBSIZE")) == ("OK", 0)
+        assert flusher("FLUSHDB", "ASYNC") == "OK"
+        wait_until(lambda: call("DBSIZE") == 0)
+
+
+def has_flushed(proxy: Proxy) -> bool:
+    return any("has finished" in line and "INFO" in line for line in proxy.log().splitlines())
+
+
+def test_after_an_asynchronous_flush_its_caller_sees_no_old_value(slow_cluster: Cluster) -> None:
+    with Proxy(slow_cluster.endpoints, DATABASE, timeout="2s") as proxy, proxy.connect() as call:
+        assert call("FLUSHDB", "ASYNC") == "OK"
+        assert not has_flushed(proxy)
+        assert call("EXISTS", *OLD[::30]) == 0
+        renewed = OLD[:10]
+        assert call.pipeline([["APPEND", key, "new"] for key in renewed]) == [3] * len(renewed)
+        wait_until(lambda: has_flushed(proxy))
+        assert (call("MGET", *renewed), call("DBSIZE")) == ([b"new"] * len(renewed), len(renewed))
 
 
 def test_a_flush_goes_on_after_a_stall_of_its_proxy(slow_cluster: Cluster) -> None:
@@ -97,7 +112,9 @@ def test_a_flush_goes_on_after_a_stall_of_its_proxy(slow_cluster: Cluster) -> No
         wait_until(lambda: call("EXISTS", *OLD[::30]) < len(OLD[::30]))
         with proxy.frozen():
             time.sleep(2.5)
-        assert (flusher.reply(), call("DBSIZE")) == ("OK", 0)
+        assert flusher.reply() == "OK"
+        wait_until(lambda: has_flushed(proxy))
+        assert call("DBSIZE") == 0
 
 
 def test_sigterm_waits_for_a_flush_or_reports_it(slow_cluster: Cluster) -> None:
