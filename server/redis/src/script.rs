@@ -8,7 +8,7 @@ mod source;
 mod values;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{HashMap, VecDeque},
     mem,
     rc::Rc,
@@ -30,6 +30,10 @@ use crate::{
 /// microseconds.
 pub(crate) const TIME_MAX: Duration = Duration::from_millis(500);
 const INSTRUCTIONS_PER_CHECK: u32 = 16;
+
+/// Lua 5.1 fails at about 16,000 nested calls, and 5.4 far later. Counting them is slow, so few checks do.
+const DEPTH_MAX: usize = 15_000;
+const CHECKS_PER_DEPTH_CHECK: u64 = 64;
 
 /// The interpreter's memory limit: enough for a few copies of the largest value.
 const MEMORY_BYTES_MAX: usize = 96 << 20;
@@ -91,7 +95,15 @@ impl Scripts {
         let sandbox = lua.load(include_str!("script/sandbox.lua")).set_name("=sandbox");
         let (environment, runner) = sandbox.call((lua51, check, refuse, call, sha1))?;
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
-        lua.set_global_hook(triggers, move |_, _| with(&for_hook, |_| Ok(VmState::Continue)))?;
+        let checks = Cell::new(0_u64);
+        lua.set_global_hook(triggers, move |lua, _| {
+            checks.update(|checks| checks + 1);
+            let is_due = checks.get().is_multiple_of(CHECKS_PER_DEPTH_CHECK);
+            with(&for_hook, |_| match is_due && lua.inspect_stack(DEPTH_MAX, |_| ()).is_some() {
+                true => Err(refusal("the script's calls are nested too deeply; it changed nothing")),
+                false => Ok(VmState::Continue),
+            })
+        })?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         Ok(Self { lua, environment, runner, running, cache: RefCell::default() })
     }

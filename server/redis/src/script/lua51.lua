@@ -12,7 +12,7 @@ local STEPS_MAX = 1e8
 local PATTERN_BYTES_MAX = 65536
 -- The stack of a C function in 5.1 holds 8,000 values, including its arguments.
 local RESULTS_MAX = 7997
--- Lists shorter than this are searched for holes. Searching all would make appending take quadratic time.
+-- Lists shorter than this are searched for holes each time. For longer ones, that would make appending quadratic.
 local HOLES_SEARCHED = 32
 
 -- Conversions --------------------------------------------------------------------------------------------------------
@@ -108,12 +108,24 @@ end
 
 -- Operators, in the order that `source.rs` expects ---------------------------------------------------------------------
 
+-- The length up to which each long list has been searched.
+local searched = setmetatable({}, { __mode = "k" })
+
 local function size(list)
   local count = #plain_table(list)
-  for at = 1, count < HOLES_SEARCHED and HOLES_SEARCHED or 0 do
+  local known = count >= HOLES_SEARCHED and searched[list] or 0
+  local last = count < HOLES_SEARCHED and HOLES_SEARCHED or known == 0 and count + HOLES_SEARCHED or count
+  for at = known + 1, last do
     if (list[at] == nil) ~= (at > count) then refuse("the script needs the length of a list with a nil, which is undefined") end
   end
+  if count >= HOLES_SEARCHED then searched[list] = count end
   return count
+end
+
+-- For functions that visit all items anyway.
+local function searched_size(list)
+  searched[plain_table(list)] = nil
+  return size(list)
 end
 
 -- `a .. join .. b` is evaluated from the right, and `a % modulo % b` from the left.
@@ -320,7 +332,7 @@ function tables.remove(list, position)
 end
 
 function tables.sort(list, is_less)
-  size(list)
+  searched_size(list)
   if is_less ~= nil and type(is_less) ~= "function" then wrong("function", is_less) end
   table.sort(list, function(left, right)
     if is_less then return is_less(left, right) end
@@ -331,7 +343,7 @@ end
 function tables.concat(list, separator, first, last)
   local texts = {}
   plain_table(list)
-  for at = int(first, 1), last == nil and size(list) or int(last) do texts[#texts + 1] = text(list[at]) end
+  for at = int(first, 1), last == nil and searched_size(list) or int(last) do texts[#texts + 1] = text(list[at]) end
   return table.concat(texts, separator == nil and "" or text(separator))
 end
 
@@ -399,16 +411,63 @@ end
 
 function basics.unpack(list, first, last)
   plain_table(list)
-  first, last = int(first, 1), last == nil and size(list) or int(last)
+  first, last = int(first, 1), last == nil and searched_size(list) or int(last)
   check_results(last - first + 1)
   return table.unpack(list, first, last)
 end
 
--- Tables store whole numbers as integer keys.
+-- The order of `next` in 5.4 differs from process to process. Here it is the items of a list, other numbers, strings, and
+-- then the rest.
+local function rank(key)
+  return type(key) == "string" and 3 or type(key) ~= "number" and 4 or math.type(key) == "integer" and key > 0 and 1 or 2
+end
+
+local function precedes(left, right)
+  local left_rank, right_rank = rank(left), rank(right)
+  if left_rank ~= right_rank then return left_rank < right_rank end
+  if left_rank == 4 then return tostring(left) < tostring(right) end
+  return left < right
+end
+
+-- For each table that is being traversed, the key after each key.
+local successors = setmetatable({}, { __mode = "k" })
+
+-- It sorts nothing, because `next(list)` is also the test for an empty table.
+local function first_key(list)
+  successors[list] = nil
+  local first = next(list)
+  for key in next, list, first do
+    if precedes(key, first) then first = key end
+  end
+  return first
+end
+
+local function key_after(list, previous)
+  if not successors[list] or successors[list][previous] == nil then
+    local keys, after = {}, {}
+    for key in next, list do
+      if precedes(previous, key) then keys[#keys + 1] = key end
+    end
+    table.sort(keys, precedes)
+    keys[0] = previous
+    for at = 1, #keys do after[keys[at - 1]] = keys[at] end
+    successors[list] = after
+  end
+  local key = previous
+  -- The script may have removed fields meanwhile.
+  repeat key = successors[list][key] until key == nil or list[key] ~= nil
+  return key
+end
+
 local function next_field(list, previous)
-  local key, value = next(plain_table(list), type(previous) == "number" and math.tointeger(previous) or previous)
+  -- Tables store whole numbers as integer keys.
+  previous = type(previous) == "number" and math.tointeger(previous) or previous
+  -- This fails for a key that the table never had.
+  next(plain_table(list), previous)
+  local key
+  if previous == nil then key = first_key(list) else key = key_after(list, previous) end
   if key == nil then return nil end
-  return type(key) == "number" and key * 1.0 or key, value
+  return type(key) == "number" and key * 1.0 or key, list[key]
 end
 basics.next = next_field
 function basics.pairs(list) return next_field, plain_table(list), nil end

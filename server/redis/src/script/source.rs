@@ -38,10 +38,33 @@ enum Open {
     Range,
 }
 
+/// In 5.1, a function with `...` has a local `arg` of its own, which hides any earlier variable of that name.
+#[derive(Clone, Copy)]
+enum Arg {
+    Unused,
+    Used,
+    MaybeHidden,
+}
+
+impl Arg {
+    fn after(self, previous: &[u8], token: &[u8], open: Option<&Open>) -> Result<Self, Reply> {
+        let is_variable = token == b"arg" && !matches!(previous, b"." | b":");
+        match self {
+            Self::Unused if is_variable => Ok(Self::Used),
+            Self::Used if token == b"..." && open == Some(&Open::Parameters) => Ok(Self::MaybeHidden),
+            Self::MaybeHidden if is_variable => {
+                Err(refusal("in Lua 5.1, a function with '...' hides the script's variable 'arg'; rename it"))
+            }
+            Self::Unused | Self::Used | Self::MaybeHidden => Ok(self),
+        }
+    }
+}
+
 pub(super) fn adapt(mut text: &[u8]) -> Result<Vec<u8>, Reply> {
     let (mut adapted, mut open, mut is_new_line) = (Vec::new(), Vec::new(), false);
     // The last two tokens. The start of a script or function counts as `do`.
     let mut before: [&[u8]; 2] = [b"", b"do"];
+    let mut arg = Arg::Unused;
     while !text.is_empty() {
         let (mut token, rest) = text.split_at(token_length(text).min(text.len()));
         text = rest;
@@ -53,6 +76,10 @@ pub(super) fn adapt(mut text: &[u8]) -> Result<Vec<u8>, Reply> {
         if is_only_in_5_4(before, token) {
             return Err(unexpected(token));
         }
+        if is_negative_zero(before, token) {
+            return Err(refusal("a script may not have the literal -0, which Lua 5.1 confuses with 0; write 0"));
+        }
+        arg = arg.after(before[1], token, open.last())?;
         match (token, open.last()) {
             (b"_ENV" | b"goto", _) => return Err(refusal(format!("a script may not use the name {}", quoted(token)))),
             (b"..", _) => adapted.extend_from_slice(JOIN),
@@ -94,6 +121,14 @@ fn is_only_in_5_4(before: [&[u8]; 2], token: &[u8]) -> bool {
         (_, b"break", _) | (b"break", b";", _) => !matches!(token, b";" | b"end" | b"else" | b"elseif" | b"until"),
         _ => false,
     }
+}
+
+/// 5.1 keeps one constant for both zeros of a function, with the sign that comes first.
+fn is_negative_zero(before: [&[u8]; 2], token: &[u8]) -> bool {
+    let is_operand = |token: &[u8]| {
+        matches!(token, [b'0'..=b'9' | b'"' | b'\'', ..] | [b'.', b'0'..=b'9', ..] | b"...") || is_callable(token)
+    };
+    before[1] == b"-" && !is_operand(before[0]) && str::from_utf8(token).is_ok_and(|text| text.parse() == Ok(0.0_f64))
 }
 
 fn is_callable(token: &[u8]) -> bool {

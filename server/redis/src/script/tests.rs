@@ -61,6 +61,9 @@ fn a_refusal_discards_the_writes_even_within_pcall() {
         "return unpack({}, 1, 8000)",
         "error(1)",
         "local function f() f() end f()",
+        "local function f(n) return n > 0 and 1 + f(n - 1) or 0 end f(17000)",
+        "local t = {} for i = 1, 64 do t[i] = i end t[40] = nil return #t",
+        "local t = {} for i = 1, 64 do t[#t + 1] = i end t[40] = nil return unpack(t)",
         "table.sort({1, 1, 1, 1, 1}, function(a, b) return true end)",
         "table.insert({}, -2e9, 1)",
         "return setmetatable",
@@ -78,6 +81,34 @@ fn a_refusal_discards_the_writes_even_within_pcall() {
     }
     let (reply, exists) = run(&scripts, "redis.call('SET', KEYS[1], 'a') redis.call('INCR', KEYS[1])");
     assert!(matches!(reply, Reply::Error(_)) && exists);
+}
+
+#[test]
+fn fields_are_visited_in_the_same_order_in_every_process() {
+    let scripts = Rc::new(Scripts::new().unwrap());
+    for (body, order) in [("", "1 2 -1 0.5 a b c false "), ("t[k] = nil t.b = nil", "1 2 -1 0.5 a c false ")] {
+        let text = format!(
+            "local t, s = {{7, 8, c = 1, a = 1, b = 1, [false] = 1, [0.5] = 1, [-1] = 1}}, ''
+             for k in pairs(t) do s = s .. tostring(k) .. ' ' {body} next(t) end return s"
+        );
+        assert_eq!(run(&scripts, &text).0, Reply::text(order));
+    }
+}
+
+#[test]
+fn only_text_that_means_something_else_in_lua_5_1_is_refused() {
+    let scripts = Rc::new(Scripts::new().unwrap());
+    for text in ["return -0", "return 1 / - 0.0", "local arg = 1 return (function(...) return arg end)(2)"] {
+        assert!(matches!(run(&scripts, text).0, Reply::Refusal(_)), "{text}");
+    }
+    for text in [
+        "return '1' - 0 - 0 + -0.5 + 0.5",
+        "local arg = 1 return (function() return arg end)(...)",
+        "return (function(...) for _, arg in ipairs({...}) do return arg end end)(1)",
+        "local function f(n) return n > 0 and 1 * f(n - 1) or 1 end return f(10000)",
+    ] {
+        assert_eq!(run(&scripts, text).0, Reply::Integer(1), "{text}");
+    }
 }
 
 #[test]
