@@ -71,6 +71,7 @@ pub use stalls::StallLog;
 pub use tcp_info::acknowledge_now;
 pub use time::parse_seconds;
 pub use tls::{
-    Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_resolved, open_within,
+    Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, certificates, open,
+    open_resolved, open_within, private_key,
 };
 pub use writer::flush_all;

@@ -34,7 +34,7 @@ use crate::Resolver;
 pub use certificate::{Certificate, CertificateKind};
 pub use defects::{Defect, DefectKind};
 use files::{FileVersions, Loaded};
-pub use files::{TlsError, TlsFiles};
+pub use files::{TlsError, TlsFiles, certificates, private_key};
 
 /// The minimum interval between checks for changed files, so that not every new connection waits for the disk.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -208,14 +208,16 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(content)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+/// Reads the certificates of a PEM file. The error says what the file holds instead.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let content = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
     let found = found.map_err(|_| unusable(path, &"its PEM data is damaged or truncated; copy the file again"))?;
     if found.is_empty() { Err(unusable(path, &explain_absence(&content, "certificate"))) } else { Ok(found) }
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+/// Reads the unencrypted private key of a PEM file.
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let content = read(path)?;
     PrivateKeyDer::from_pem_slice(&content).map_err(|_| unusable(path, &explain_absence(&content, "private key")))
 }

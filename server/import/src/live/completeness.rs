@@ -43,7 +43,9 @@ impl Database {
     pub(super) fn other_databases(&self) -> io::Result<Option<String>> {
         let mut others = BTreeMap::<i64, u64>::new();
         for primary in &self.primaries {
-            for (name, counts) in primary.connection().info("keyspace")? {
+            let info = primary.connection().info("keyspace")?;
+            for name in info.keys() {
+                let counts: String = info.get(name).unwrap_or_default();
                 let number = name.strip_prefix("db").and_then(|number| number.parse().ok());
                 let keys = counts.strip_prefix("keys=").and_then(|rest| rest.split(',').next()?.parse::<u64>().ok());
                 if let Some((number, keys)) = number.zip(keys).filter(|(it, keys)| *it != self.number && *keys > 0) {
@@ -75,10 +77,9 @@ impl Database {
 
 fn check_link(connection: &mut Connection) -> io::Result<Option<String>> {
     let info = connection.info("replication")?;
-    let silent_seconds = info.get("master_last_io_seconds_ago").and_then(|seconds| seconds.parse().ok());
-    let problem = if info.get("master_link_status").is_some_and(|status| status != "up") {
+    let problem = if info.get::<String>("master_link_status").is_some_and(|status| status != "up") {
         "has lost its primary"
-    } else if silent_seconds > Some(SILENT_SECONDS_MAX) {
+    } else if info.get("master_last_io_seconds_ago") > Some(SILENT_SECONDS_MAX) {
         "has not heard from its primary lately"
     } else if info.is_empty() && super::greeting(connection)?.contains(&Value::BulkString("replica".into())) {
         "can't be checked without the right to run INFO"

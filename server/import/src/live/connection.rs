@@ -5,7 +5,6 @@
 //! certificate against the host in the URL.
 
 use std::{
-    collections::BTreeMap,
     fmt,
     io::{self, ErrorKind, Read, Write},
     net::{TcpStream, ToSocketAddrs},
@@ -15,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use redis::{Cmd, FromRedisValue, Parser, RedisError, Value, cmd};
+use redis::{Cmd, FromRedisValue, InfoDict, Parser, RedisError, Value, cmd};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
@@ -61,9 +60,6 @@ pub(super) struct Connection {
     /// True if the server may have restarted, which invalidates scan cursors and may lose keys.
     pub(super) has_restarted: bool,
 }
-
-/// The fields of a reply to `INFO`.
-pub(super) type Info = BTreeMap<String, String>;
 
 struct Link {
     stream: Box<dyn Stream>,
@@ -167,7 +163,7 @@ impl Connection {
     }
 
     /// Empty if the user may not run `INFO`.
-    pub(super) fn info(&mut self, section: &str) -> io::Result<Info> {
+    pub(super) fn info(&mut self, section: &str) -> io::Result<InfoDict> {
         self.call(cmd("INFO").arg(section)).map(info_fields)
     }
 
@@ -203,7 +199,7 @@ impl Connection {
         if let Some(database) = url.database.filter(|database| *database != 0) {
             parse::<()>(call(cmd("SELECT").arg(database))?)?;
         }
-        let run_id = info_fields(call(cmd("INFO").arg("server"))?).remove("run_id");
+        let run_id = info_fields(call(cmd("INFO").arg("server"))?).get("run_id");
         self.has_restarted |= self.has_responded && self.run_id.is_some() && run_id != self.run_id;
         (self.run_id, self.has_responded) = (run_id, true);
         Ok(link)
@@ -234,9 +230,7 @@ impl Link {
 
 pub(super) fn command(name: &str, arguments: &[&[u8]]) -> Cmd {
     let mut command = cmd(name);
-    for argument in arguments {
-        command.arg(*argument);
-    }
+    command.arg(arguments);
     command
 }
 
@@ -251,7 +245,6 @@ fn broken(error: RedisError) -> io::Error {
     }
 }
 
-fn info_fields(reply: Value) -> Info {
-    let text: String = parse(reply).unwrap_or_default();
-    text.lines().filter_map(|line| line.split_once(':')).map(|(name, value)| (name.into(), value.into())).collect()
+fn info_fields(reply: Value) -> InfoDict {
+    InfoDict::new(&parse::<String>(reply).unwrap_or_default())
 }

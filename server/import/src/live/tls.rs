@@ -1,15 +1,16 @@
 //! TLS for connections to Redis.
 
-use std::{fs, io, net::TcpStream, path::Path, sync::Arc, time::Duration};
+use std::{io, net::TcpStream, path::Path, sync::Arc, time::Duration};
 
 use tokio_rustls::rustls::{
     self, AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, InconsistentKeys, RootCertStore,
     SignatureScheme, StreamOwned,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use wire::{certificates, private_key};
 
 use super::Url;
 
@@ -26,7 +27,8 @@ pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {
         schemes.extend([SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]);
         builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(schemes)))
     } else {
-        let (mut roots, own) = (RootCertStore::empty(), url.ca.as_deref().map(certificates).transpose()?);
+        let own = url.ca.as_deref().map(certificates).transpose().map_err(io::Error::other)?;
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(own.unwrap_or_else(|| rustls_native_certs::load_native_certs().certs));
         builder.with_root_certificates(roots)
     };
@@ -37,12 +39,12 @@ pub(super) fn configure(url: &Url) -> io::Result<Arc<ClientConfig>> {
 
 /// The client's certificate is for the server to judge. `with_client_auth_cert` would refuse one of version 1.
 fn identity(certificate: &Path, path: &Path, provider: &CryptoProvider) -> io::Result<CertifiedKey> {
-    let key = PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| lacks(path, "unencrypted private key"))?;
+    let key = private_key(path).map_err(io::Error::other)?;
     let wrong = |what: &str| io::Error::other(format!("the key in {} {what}", path.display()));
     let key = provider.key_provider.load_private_key(key).map_err(|_| {
         wrong("is not supported: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519, not P-521 or Ed448")
     })?;
-    let identity = CertifiedKey::new(certificates(certificate)?, key);
+    let identity = CertifiedKey::new(certificates(certificate).map_err(io::Error::other)?, key);
     match identity.keys_match() {
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(wrong("is not the certificate's")),
         _ => Ok(identity),
@@ -94,19 +96,6 @@ pub(super) fn explain(error: io::Error) -> io::Error {
 
 fn cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
-}
-
-fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| lacks(path, "certificate"))
-}
-
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    fs::read(path).map_err(|error| io::Error::other(format!("can't read {}: {error}", path.display())))
-}
-
-fn lacks(path: &Path, what: &str) -> io::Error {
-    io::Error::other(format!("{} has no {what} in PEM format", path.display()))
 }
 
 /// Encrypts without authenticating the server. Signatures would prove nothing, and checking them fails for the version 1
