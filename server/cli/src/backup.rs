@@ -146,13 +146,14 @@ impl Backup {
 }
 
 impl Create {
-    fn run(self) -> Result<Exit, CommandError> {
+    fn run(mut self) -> Result<Exit, CommandError> {
         let Online { storage, wait_timeout, cluster } = &self.online;
         // A scheduled run with a doubtful retention still makes its backup, and then fails.
         let confirmed = self.keep.confirm();
-        let may_prune = confirmed.is_ok();
-        if self.every.is_some() && !may_prune {
-            return confirmed.map(|()| Exit::Done);
+        match confirmed {
+            Err(error) if self.every.is_some() => return Err(error),
+            Err(_) => self.keep = prune::Keep::default(),
+            Ok(()) => {}
         }
         let options = CreateOptions {
             every: self.every,
@@ -167,9 +168,7 @@ impl Create {
                     Some(every) => Err(self.repeat(every, connection, to, options, terminal).await),
                     None => {
                         let created = self.back_up(connection, to, &options, terminal).await?;
-                        if may_prune {
-                            self.prune(to, terminal).await?;
-                        }
+                        self.prune(to, terminal).await?;
                         Ok(created)
                     }
                 })

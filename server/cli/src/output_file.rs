@@ -63,6 +63,11 @@ impl OutputFile {
         self.target.as_ref().map(|_| self.path.as_path())
     }
 
+    /// The file with content that [`Self::finish`] would replace, if there is one.
+    pub(crate) fn replaced(&self) -> Option<&Path> {
+        self.target.as_deref().filter(|target| fs::metadata(target).is_ok_and(|found| found.len() > 0))
+    }
+
     pub(crate) fn is_terminal(&self) -> bool {
         self.out.get_ref().is_terminal()
     }

@@ -150,6 +150,9 @@ def test_a_schedule_makes_room_in_a_full_location(s3, command, fits_lock):
     s3.refuse = refuse
     assert "backup prune" in command.run("backup create", LOCATION, code=1)
     command.run("backup create --every 1s --keep 9", LOCATION, code=1)
+    # An unconfirmed retention makes no room either.
+    time.sleep(1.1)
+    command.run("backup create --keep-within 1s", LOCATION, code=1)
     with Cluster(1) as other:
         stranger = Command(**command.variables | Command(other).variables)
         stranger.run("backup create --keep 1", LOCATION, code=8 if fits_lock else 1)

@@ -128,6 +128,30 @@ def test_a_short_retention_needs_confirmation(tmp_path):
     os.close(terminal)
 
 
+def test_an_unconfirmed_retention_still_makes_the_backup_but_prunes_none(tmp_path):
+    with Cluster(1) as cluster:
+        command = Command(cluster)
+        command.fill(20)
+        command("backup create", tmp_path)
+        time.sleep(1.1)
+        assert "none was pruned" in command.run("backup create --keep-within 1s", tmp_path, code=2)
+        assert "not confirmed" in command.run("backup create --keep-within 1s --every 1h", tmp_path, code=2)
+    assert len(command("backup prune --keep 9", tmp_path)["kept"]) == 2
+
+
+def test_confirming_a_short_retention_does_not_trust_a_wrong_clock(tmp_path):
+    clock = FakeClock(tmp_path)
+    folder = tmp_path / "backups"
+    with Cluster(1) as cluster:
+        Command(cluster).fill(20)
+        for _ in range(2):
+            Command(cluster)("backup create", folder)
+    clock.offset = 365 * 86_400
+    ahead = Command(LD_PRELOAD=clock.library)
+    assert ahead("backup prune --keep-within 30m --yes", folder)["removed"] == []
+    assert len(ahead("backup prune --keep-within 1d --yes", folder)["removed"]) == 1
+
+
 @pytest.mark.parametrize(("root_mode", "folder_mode", "file_mode"), [(0o755, 0o700, 0o600), (0o2755, 0o2750, 0o640)])
 def test_backups_have_the_clusters_date_and_the_folders_access(tmp_path, root_mode, folder_mode, file_mode):
     clock, folder = FakeClock(tmp_path), tmp_path / "backups"

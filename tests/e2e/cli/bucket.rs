@@ -12,17 +12,17 @@ fn a_bucket_is_emptied_only_after_its_name_was_typed_at_a_terminal() {
         let empty = cluster.command(&["bucket", "empty", "carts"]);
         let words = [empty.get_program()].into_iter().chain(empty.get_args());
         let line: Vec<String> = words.map(|word| format!("'{}'", word.to_string_lossy())).collect();
-        let typed = |answer: &str| {
+        let typed = |answer: &str, code| {
             let mut terminal = Command::new("script");
             terminal.args(["-qec", &line.join(" "), "/dev/null"]);
             terminal.envs(empty.get_envs().filter_map(|(name, value)| Some((name, value?))));
-            run_with(terminal, answer.as_bytes()).expect(0).text().to_owned()
+            run_with(terminal, answer.as_bytes()).expect(code).text().to_owned()
         };
-        let piped = run_with(cluster.command(&["bucket", "empty", "carts"]), b"carts\n").expect(0);
+        let piped = run_with(cluster.command(&["bucket", "empty", "carts"]), b"carts\n").expect(2);
         assert!(piped.text().contains("nothing was deleted") && !piped.text().contains("type its name"));
-        let refused = typed("y\n");
+        let refused = typed("y\n", 2);
         assert!(refused.contains("type its name") && refused.contains("nothing was deleted"), "{refused}");
-        assert!(typed("carts\n").contains("deleted 1 keys from carts"));
+        assert!(typed("carts\n", 0).contains("deleted 1 keys from carts"));
         cluster.run(&["kv", "get", "--bucket", "carts", "k"]).expect(3);
     } else {
         skip("the question before a bucket is emptied: no `script` on this machine");

@@ -82,6 +82,15 @@ fn with_tls_only_those_who_trust_the_authority_get_through() {
 }
 
 #[test]
+fn no_node_is_started_for_a_user_whom_the_cluster_refuses() {
+    let dev = Dev::start(1);
+    dev.run(&["auth", "add", "root", "--operator"]).expect(0);
+    let refused = dev.run(&["dev", "--add"]).expect(8);
+    assert!(refused.err.contains("nothing was done"), "{refused:?}");
+    assert_eq!(dev.nodes().len(), 1);
+}
+
+#[test]
 fn nodes_end_when_the_command_is_killed() {
     let mut dev = Dev::start(3);
     assert_eq!(dev.nodes().len(), 3);

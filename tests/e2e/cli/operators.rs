@@ -272,7 +272,7 @@ fn buckets_are_created_described_emptied_and_dropped() {
     let listed = cluster.run(&["bucket", "list", "--output", "json"]).expect(0).json();
     assert!(listed.as_array().unwrap().contains(&describe("carts")), "{listed}");
 
-    let asked = cluster.run(&["bucket", "drop", "carts"]).expect(0);
+    let asked = cluster.run(&["bucket", "drop", "carts"]).expect(2);
     assert!(asked.text().contains("3 keys; nothing was deleted"), "{asked:?}");
     cluster.run(&["bucket", "empty", "carts", "--yes"]).expect(0);
     let emptied = describe("carts");

@@ -45,3 +45,12 @@ def test_a_delete_with_an_outdated_context_says_that_it_removed_nothing(cluster:
     kv(cluster, "put cart new")
     assert kv(cluster, f"delete cart --context {context}").startswith("no value removed")
     assert kv(cluster, "get cart") == "new"
+
+
+@pytest.mark.parametrize(("kind", "write"), [("set", "add colors a"), ("map", "put fields a text")])
+def test_a_removal_says_if_it_found_nothing(cluster: Cluster, kind: str, write: str) -> None:
+    remove = f"{kind} remove {write.split()[1]}"
+    assert kv(cluster, f"{remove} a") == "no value found\n"
+    kv(cluster, f"{kind} {write}")
+    assert kv(cluster, f"{remove} b").startswith("nothing removed")
+    assert [json.loads(kv(cluster, f"{remove} a b --output json"))["stored"] for _ in range(2)] == [True, False]

@@ -149,7 +149,9 @@ def test_a_dump_that_fails_before_its_first_record_or_in_an_earlier_release_is_i
     assert "unfinished" in sh(f"kv dump {NO_CLUSTER} | kv load -", INCOMPLETE)
     sh(r"sed 's/\s*}$/}/' good | head -7 > old")
     Path("old.dump-state").write_text('{"last":"","bytes":0,"records":7}')
-    assert "unfinished" in sh("kv load old", INCOMPLETE)
+    sh("ln -s old latest")
+    for name in ("old", "latest"):
+        assert "unfinished" in sh(f"kv load {name}", INCOMPLETE)
     sh("kv dump --bucket shop --to old --resume; cmp old good; kv load old")
 
 
@@ -175,13 +177,35 @@ def test_no_output_may_be_an_input(sh: Shell) -> None:
 
 
 def test_rejects_replace_the_previous_ones_only_at_the_end(sh: Shell) -> None:
-    sh("{ cat good; echo nonsense; } > mixed; echo previous > rejects")
+    sh("{ cat good; echo nonsense; } > mixed")
+    previous = '{"line":1,"reason":"previous"}\n'
+    Path("rejects").write_text(previous)
     sh(f"kv load mixed --rejects rejects {NO_CLUSTER}", 6)
-    assert Path("rejects").read_text() == "previous\n"
+    assert Path("rejects").read_text() == previous
     sh("kv load mixed --rejects rejects", INCOMPLETE)
     assert json.loads(Path("rejects").read_text())["line"] == KEYS + 1
     assert f'"line":{KEYS + 1}' in sh("kv verify mixed --rejects -", INCOMPLETE)
     assert sorted(os.listdir()) == ["good", "mixed", "rejects"]
+
+
+def test_rejects_replace_no_other_kind_of_file(sh: Shell) -> None:
+    sh("cp good nightly; cp good interrupted.partial")
+    for line in ("load good", "load good --dry-run", "verify good"):
+        for name in ("nightly", "interrupted"):
+            assert "not a list of refused records" in sh(f"kv {line} --rejects {name}", USAGE)
+    sh("cmp good nightly; cmp good interrupted.partial")
+    sh("echo nonsense | cat good - > mixed")
+    for _ in range(2):
+        sh("kv load good mixed --rejects rejects", INCOMPLETE)
+
+
+def test_an_empty_dump_replaces_a_good_one_only_if_allowed(sh: Shell) -> None:
+    sh("cp good nightly")
+    for mistake in ("--bucket shpo", "--bucket shop --prefix x"):
+        assert "--allow-empty" in sh(f"kv dump {mistake} --to nightly", USAGE)
+    sh("cmp good nightly")
+    assert sorted(os.listdir()) == ["good", "nightly"]
+    sh("kv dump --bucket shpo --to nightly --allow-empty; kv dump --bucket shpo --to nightly; test ! -s nightly")
 
 
 def test_a_load_resumes_only_with_the_same_options(sh: Shell) -> None:

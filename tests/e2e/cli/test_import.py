@@ -339,7 +339,7 @@ def test_certificates_that_openssl_accepts_work_or_are_named(kv, program, tmp_pa
         run(redis, "SET a 1")
         url = f"rediss://127.0.0.1:{port}?ssl_ca_certs=r.crt&ssl_certfile=ann.crt&ssl_keyfile="
         assert kv.json("load", f"{url}ann.key", "--redis-insecure")["loaded"] == 1
-        for key, cause in (("ann", "P-521"), ("r", "P-521"), ("locked", "unencrypted")):
+        for key, cause in (("ann", "P-521"), ("r", "P-521"), ("locked", "passphrase")):
             kv("load", f"{url}{key}.key", code=1)
             assert cause in kv.said
 
@@ -450,6 +450,17 @@ def test_a_restarted_server_is_read_again_but_causes_no_deletes(kv, program):
         with Relay(first.port, cut_after_bytes=40_000, then_port=second.port) as relay:
             kv("load", f"redis://127.0.0.1:{relay.port}", "--blind", code=1)
         assert "restarted with 0 of its 3000 keys" in kv.said
+
+
+def test_a_resumed_load_keeps_the_gaps_of_its_first_run(kv, redis):
+    fill(redis, "k", 3000)
+    run(redis, f"REPLICAOF 127.0.0.1 {free_port()}")
+    with Relay(redis.port, 40_000, then_port=redis.port, on_cut=lambda: run(redis, "ACL SETUSER default -scan")) as relay:
+        load = ["load", f"redis://127.0.0.1:{relay.port}", "--blind"]
+        kv(*load, code=1)
+        run(redis, "ACL SETUSER default +scan; REPLICAOF NO ONE")
+        assert "lost its primary" in kv.json(*load, "--resume", code=5)["warnings"][0]
+        assert kv.json(*load)["warnings"] == []
 
 
 def test_a_source_that_is_flushed_meanwhile_is_incomplete(kv, redis):

@@ -33,7 +33,7 @@ pub struct Prune {
     offline: Offline,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct Keep {
     /// Keep this many of the latest backups.
     #[arg(long, value_name = "COUNT", env = "QUORATE_RETENTION_COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]

@@ -84,15 +84,15 @@ impl Deletion {
             Ok((deleted, true))
         })?;
         let shown = output::grouped(keys);
-        match self.cluster.output {
-            Output::Json => output::print_json(&json!({"bucket": name, "keys": keys, "deleted": is_deleted}))?,
-            Output::Table if is_deleted => output::say!("deleted {shown} keys from {name}")?,
-            Output::Table => {
-                output::say!("{name} has {shown} keys; nothing was deleted")?;
-                output::say!("next: quorate bucket {verb} {name} --yes")?;
-            }
+        let printed = match self.cluster.output {
+            Output::Json => output::print_json(&json!({"bucket": name, "keys": keys, "deleted": is_deleted})),
+            Output::Table if is_deleted => output::say!("deleted {shown} keys from {name}"),
+            Output::Table => output::say!("{name} has {shown} keys; nothing was deleted"),
+        };
+        match is_deleted {
+            true => Ok(printed.map(|()| Exit::Done)?),
+            false => Err(output::unconfirmed().next(format!("quorate bucket {verb} {name} --yes"))),
         }
-        Ok(Exit::Done)
     }
 
     /// Asks a person at a terminal. Scripts are never asked.

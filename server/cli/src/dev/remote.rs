@@ -24,6 +24,9 @@ use crate::{
     ring, url,
 };
 
+/// A running node on this machine answers far sooner.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(2);
+
 const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STAGING_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -93,9 +96,14 @@ impl RemoteArguments {
             (Some(directory), _) => (vec![first_address(directory)?], client::Url::default()),
             (None, url) => (url.endpoints.clone(), url),
         };
+        if matches!(wish, Request::Add { .. }) {
+            check_access(url::with_endpoints(url.clone(), endpoints.clone()), &self.identity).await?;
+        }
         let done = control::ask(&endpoints, &wish).await?;
         match wish {
-            Request::Add { replaces, .. } => added(&done, replaces.as_deref(), url, &self.identity).await,
+            Request::Add { replaces, .. } => {
+                added(&done, replaces.as_deref(), url, &self.identity).await.map_err(|error| after_start(&done, error))
+            }
             Request::Kill { .. } => killed(&done),
             Request::CutOff { region } => {
                 let quorate = this_command();
@@ -122,6 +130,31 @@ fn first_address(directory: &Path) -> Result<String, CommandError> {
     // With regions, a node is known by the address of its proxy.
     let member = config.members().into_iter().find(|member| member.name == config.name);
     Ok(member.map_or_else(|| config.listen.to_string(), |member| member.address))
+}
+
+/// Fails if the cluster refuses this user, who could then start a node but not commit its join.
+async fn check_access(url: client::Url, identity: &Identity) -> Result<(), CommandError> {
+    let ask = async {
+        let connection = client::connect(&arguments_for(url, identity.clone())).await?;
+        let staging = connection.staging().await;
+        connection.close().await;
+        staging.map_err(CommandError::from)
+    };
+    match tokio::time::timeout(ACCESS_TIMEOUT, ask).await {
+        Ok(Err(error)) if matches!(error.exit, Exit::Refused | Exit::Usage) => Err(error),
+        // The node at this address may be the one to replace.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// The cluster's "nothing was done" is true only of its last request.
+fn after_start(done: &Reply, error: CommandError) -> CommandError {
+    if error.exit == Exit::Done {
+        return error;
+    }
+    let cause = error.message.replace("; nothing was done", "");
+    let message = format!("{} was started and keeps running, but its join is unfinished: {cause}", done.node);
+    CommandError { message, next: error.next.or_else(|| Some("quorate ring plan".into())), ..error }
 }
 
 /// Shows the plan for a new node, commits it, and waits for the rebalance.

@@ -111,6 +111,10 @@ pub struct Dump {
     #[arg(long, requires = "to")]
     resume: bool,
 
+    /// Replace the file even if the dump has no keys.
+    #[arg(long, requires = "to")]
+    allow_empty: bool,
+
     /// How long to keep retrying while too few nodes respond.
     #[arg(long, alias = "patience", value_name = "TIME", default_value = "60s", value_parser = arguments::duration)]
     wait_timeout: Duration,
@@ -220,7 +224,7 @@ impl Dump {
             return Err(CommandError::new(Exit::Different, format!("the dump is incomplete: {message}"))
                 .next(format!("quorate kv load {file} --as-sibling --allow-incomplete")));
         }
-        out.finish()?;
+        self.finish(out, state_file)?;
         eprintln!(
             "{} keys ({}) dumped from {}; next: quorate kv load FILE --as-sibling",
             output::grouped(out.records),
@@ -270,8 +274,7 @@ impl Dump {
             }
             return Err(error);
         }
-        dumper.out.finish()?;
-        state_file.map_or(Ok(()), StateFile::remove)?;
+        self.finish(dumper.out, state_file)?;
         connection.close().await;
         if dumper.out.records == 0 {
             eprintln!("warning: the dump is empty; if that is unexpected, check the bucket's name");
@@ -284,6 +287,17 @@ impl Dump {
             output::grouped((dumper.done as f64 / seconds) as u64),
         );
         Ok(Exit::Done)
+    }
+
+    /// A mistyped bucket or prefix, or the wrong cluster, gives an empty dump, which must not replace a good one.
+    fn finish(&self, out: &mut Output, state_file: Option<&StateFile>) -> Result<(), CommandError> {
+        if let Some(kept) = out.file.replaced().filter(|_| out.records == 0 && !self.allow_empty) {
+            state_file.map_or(Ok(()), StateFile::remove)?;
+            return Err(CommandError::usage(format!("no keys were found, so {} was not replaced", kept.display()))
+                .next("check the bucket, the prefix and the cluster, or pass --allow-empty"));
+        }
+        out.finish()?;
+        state_file.map_or(Ok(()), StateFile::remove)
     }
 
     /// Writes every key after the last one; when a scan fails and a retry may help, a new one starts after that key.

@@ -7,7 +7,8 @@
 use std::{
     cell::RefCell,
     collections::HashMap,
-    io::Write,
+    fs::File,
+    io::{Read, Write},
     path::Path,
     rc::Rc,
     time::{Duration, Instant},
@@ -41,6 +42,9 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
 
 /// The maximum number of rejected records that are printed on standard error; every line of a file may be rejected.
 const SHOWN_MAX: u64 = 20;
+
+/// How a file of rejected records can begin.
+const REPORT_STARTS: [&[u8; 8]; 2] = [br#"{"line":"#, br#"{"file":"#];
 
 /// How long operations in flight may take to end after an interrupt.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
@@ -286,11 +290,24 @@ pub(super) struct Rejects {
     pub(super) count: u64,
 }
 
+/// Fails if `--rejects` would replace something else than an earlier report, such as a dump.
+fn check_holds_rejects(path: &Path) -> Result<(), CommandError> {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(REPORT_STARTS[0].len() as u64).read_to_end(&mut start));
+    read.map_err(|error| CommandError::file("read", path, &error))?;
+    if REPORT_STARTS.iter().any(|report| report.starts_with(&start)) {
+        return Ok(());
+    }
+    let message = format!("--rejects would replace {}, which is not a list of refused records", path.display());
+    Err(CommandError::usage(format!("{message}; nothing was done")).next("write to another file, or remove this one"))
+}
+
 impl Rejects {
     /// Writes to `path`, or only to standard error. A resumed run keeps the reports of the interrupted one.
     pub(super) fn open(path: Option<&Path>, is_resumed: bool) -> Result<Self, CommandError> {
         let mut file = path.map(OutputFile::open).transpose()?;
         if let Some(file) = &mut file {
+            file.replaced().into_iter().chain(file.partial()).try_for_each(check_holds_rejects)?;
             file.truncate(if is_resumed { file.length()? } else { 0 })?;
         }
         Ok(Self { file, of: None, count: 0 })

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{Edit, Error, Key, Kind, Update},
+    client::{Edit, Error, Key, Kind, Lookup, Update},
     encoding::{cell, escaped},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
@@ -301,11 +301,19 @@ impl Subject {
     ) -> Result<Exit, CommandError> {
         let (address, consistency) = (self.key.address()?, self.replicas.consistency());
         self.session.run(&self.cluster, async |connection| {
+            let mut missing = None;
+            if edits.iter().all(|edit| matches!(edit, Edit::Remove(_))) {
+                // The cluster acknowledges any removal. A failed read must not stop one, which may need fewer nodes.
+                let before = connection.get(Key::from(&address), consistency).await.ok();
+                missing = before.and_then(|before| nothing_to_remove(&before, &edits, ttl.is_some()));
+            }
             let bucket = connection.bucket(Key::from(&address), consistency).with_idempotency_key(idempotency_key);
             let update = bucket.edit(address.key.clone(), kind, edits);
             let written = ttl.into_iter().fold(update.n(consistency.n), Update::ttl).await?;
             let receipt = connection.describe(&written.receipt);
-            self.cluster.output.print(&stored_as_json("stored", &written, &receipt), &format!("stored: {receipt}"))
+            let mut json = stored_as_json("stored", &written, &receipt);
+            json["stored"] = missing.is_none().into();
+            self.cluster.output.print(&json, missing.unwrap_or(&format!("stored: {receipt}")))
         })
     }
 
@@ -359,6 +367,21 @@ impl Subject {
             Ok((value, typed_as_json(address.name(), &got, &connection.describe(got.receipt()))))
         })
     }
+}
+
+/// What to print if removals have no effect on a key.
+fn nothing_to_remove(key: &Lookup, removals: &[Edit], sets_ttl: bool) -> Option<&'static str> {
+    if key.siblings().is_empty() {
+        return Some("no value found");
+    }
+    let read = |kind| crdt::read(key.siblings().iter().map(|sibling| State::decode(&sibling.value)), kind);
+    let names: Vec<_> = match read(crdt::Kind::Set).or_else(|_| read(crdt::Kind::Map)).ok()? {
+        crdt::Value::Set(members) => members.into_iter().collect(),
+        crdt::Value::Map(fields) => fields.into_iter().map(|(name, _)| name).collect(),
+        crdt::Value::Counter(_) => return None,
+    };
+    let has_effect = |edit: &Edit| matches!(edit, Edit::Remove(name) if names.iter().any(|it| it == name.as_bytes()));
+    (!sets_ttl && !removals.iter().any(has_effect)).then_some("nothing removed: the key has no such member or field")
 }
 
 pub(super) fn idempotency_key(text: &str) -> Result<IdempotencyKey, &'static str> {
