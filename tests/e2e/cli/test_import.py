@@ -455,7 +455,8 @@ def test_a_restarted_server_is_read_again_but_causes_no_deletes(kv, program):
 def test_a_resumed_load_keeps_the_gaps_of_its_first_run(kv, redis):
     fill(redis, "k", 3000)
     run(redis, f"REPLICAOF 127.0.0.1 {free_port()}")
-    with Relay(redis.port, 40_000, then_port=redis.port, on_cut=lambda: run(redis, "ACL SETUSER default -scan")) as relay:
+    forbid_scans = "ACL SETUSER default -scan"
+    with Relay(redis.port, 40_000, then_port=redis.port, on_cut=lambda: run(redis, forbid_scans)) as relay:
         load = ["load", f"redis://127.0.0.1:{relay.port}", "--blind"]
         kv(*load, code=1)
         run(redis, "ACL SETUSER default +scan; REPLICAOF NO ONE")

@@ -376,7 +376,7 @@ fn nothing_to_remove(key: &Lookup, removals: &[Edit], sets_ttl: bool) -> Option<
     }
     let read = |kind| crdt::read(key.siblings().iter().map(|sibling| State::decode(&sibling.value)), kind);
     let names: Vec<_> = match read(crdt::Kind::Set).or_else(|_| read(crdt::Kind::Map)).ok()? {
-        crdt::Value::Set(members) => members.into_iter().collect(),
+        crdt::Value::Set(members) => members,
         crdt::Value::Map(fields) => fields.into_iter().map(|(name, _)| name).collect(),
         crdt::Value::Counter(_) => return None,
     };

@@ -128,7 +128,9 @@ fn is_negative_zero(before: [&[u8]; 2], token: &[u8]) -> bool {
     let is_operand = |token: &[u8]| {
         matches!(token, [b'0'..=b'9' | b'"' | b'\'', ..] | [b'.', b'0'..=b'9', ..] | b"...") || is_callable(token)
     };
-    before[1] == b"-" && !is_operand(before[0]) && str::from_utf8(token).is_ok_and(|text| text.parse() == Ok(0.0_f64))
+    before[1] == b"-"
+        && !is_operand(before[0])
+        && str::from_utf8(token).is_ok_and(|text| text.parse::<f64>() == Ok(0.0))
 }
 
 fn is_callable(token: &[u8]) -> bool {
