@@ -61,7 +61,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tracing",
         ],
     ),
-    // Parses applications' files. It has no cluster dependencies, so it compiles in seconds.
+    // Parses applications' files. It takes only the reader of PEM files from `wire`, and knows no cluster.
     (
         "server/import",
         &[
@@ -75,6 +75,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "infer",
             "percent-encoding",
             "quorate-dynamo",
+            "quorate-wire",
             "redis",
             "rustls-native-certs",
             "serde",
