@@ -442,21 +442,33 @@ local function first_key(list)
   return first
 end
 
-local function key_after(list, previous)
-  if not successors[list] or successors[list][previous] == nil then
-    local keys, after = {}, {}
-    for key in next, list do
-      if precedes(previous, key) then keys[#keys + 1] = key end
+local END = {}
+-- Numbers are compared quickly, but the time limit must be able to interrupt a sort of long strings.
+local ORDER_OF_RANK = { [3] = function(left, right) return left < right end, [4] = precedes }
+
+-- `removed` is a key that the table may no longer have.
+local function successors_of(list, removed)
+  local ranks = { {}, {}, {}, {} }
+  if list[removed] == nil then table.insert(ranks[rank(removed)], removed) end
+  for key in next, list do table.insert(ranks[rank(key)], key) end
+  local after = {}
+  local following = END
+  for at = #ranks, 1, -1 do
+    local keys = ranks[at]
+    table.sort(keys, ORDER_OF_RANK[at])
+    for index = #keys, 1, -1 do
+      after[keys[index]] = following
+      following = keys[index]
     end
-    table.sort(keys, precedes)
-    keys[0] = previous
-    for at = 1, #keys do after[keys[at - 1]] = keys[at] end
-    successors[list] = after
   end
-  local key = previous
+  return after
+end
+
+local function key_after(list, key)
+  if not successors[list] or successors[list][key] == nil then successors[list] = successors_of(list, key) end
   -- The script may have removed fields meanwhile.
-  repeat key = successors[list][key] until key == nil or list[key] ~= nil
-  return key
+  repeat key = successors[list][key] until key == END or list[key] ~= nil
+  if key ~= END then return key end
 end
 
 local function next_field(list, previous)
