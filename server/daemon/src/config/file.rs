@@ -26,7 +26,7 @@ pub(super) fn table(path: &Path) -> Result<Table, Vec<String>> {
         // The parser's own words mislead here: it takes `n1` for a misspelled `nan`.
         let hint = match lines[index] {
             line if !line.is_ascii() => "; look for curly quotes and no-break spaces",
-            line if line.contains('=') => "; write text, sizes and durations in quotes",
+            _ if error.message().starts_with("invalid") => "; write text, sizes and durations in quotes",
             _ => "",
         };
         format!("{}: line {}: not TOML: {}{hint}", path.display(), index + 1, error.message())
