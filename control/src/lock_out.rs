@@ -26,7 +26,6 @@ use dynamo::{
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     round::RoundAnswer,
     settings::Settings,
-    upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 
@@ -138,7 +137,7 @@ pub async fn reject_for_operator(host: &impl Host, node: NodeId) -> Result<(), F
 /// the acceptors, and this stores a bar on a majority. Both are settings, so at least one of the two sees the other.
 async fn bar_rejoins(host: &impl Host, mut nodes: Vec<NodeId>) -> Result<(), Failure> {
     nodes.retain(|node| !host.state().departures.get().is_locked_out(*node));
-    if nodes.is_empty() || host.own_versions().cluster < Feature::Custodians.since() {
+    if nodes.is_empty() {
         return Ok(());
     }
     // Avoids barring a node whose rejoin is in doubt already.
@@ -212,8 +211,7 @@ pub fn admits(
 
 /// Whether this may be a new node that does not know yet if its ring has had custodians.
 fn lacks_settings(node: &impl ClusterState) -> bool {
-    node.own_versions().prepared >= Feature::Custodians.since()
-        && node.state().settings.get().under("").next().is_none()
+    node.state().settings.get().under("").next().is_none()
 }
 
 /// The answer to a handoff that this node must not send.
@@ -280,7 +278,6 @@ pub(crate) fn may_be_missed(node: &impl ClusterState, layout: &Layout) -> bool {
     // To a new node that lacks the settings, every ring looks like one that has not opted in.
     let fallbacks = Custody::of(&settings).fallbacks.unwrap_or(FALLBACKS_DEFAULT);
     (settings.get(SETTING_HAD_CUSTODIANS).is_some() || layout.members.len() > usize::from(layout.replicas + fallbacks))
-        && node.own_versions().prepared >= Feature::Custodians.since()
         && has_leaving(layout)
 }
 

@@ -311,7 +311,7 @@ pub trait ClusterState: TableStore + Sized {
     }
 
     /// Fails unless this node knows that the cluster version has a feature. A prepared node is only waiting for the
-    /// other members' reports, as just after a cluster was founded, so its error is one that clients wait out.
+    /// other members' reports during a finalization, so its error is one that clients wait out.
     fn check_enabled(&self, feature: Feature) -> Result<(), Failure> {
         let (own, version) = (self.own_versions(), feature.since());
         if own.cluster >= version {

@@ -1,10 +1,10 @@
-//! Finalizes upgrades, gates features on the cluster version, and propagates the cluster settings.
+//! Finalizes upgrades, and propagates the cluster settings.
 
 use dynamo::{
     layout::Member,
     operation::{ErrorCode, Failure},
     ring::topology::fan_out,
-    upgrade::{ClusterVersion, Feature, Obstacle},
+    upgrade::{ClusterVersion, Obstacle},
 };
 use futures_util::{StreamExt, stream};
 use reports::{
@@ -28,8 +28,8 @@ pub async fn check(host: &impl Host, target: Option<ClusterVersion>) -> Result<C
     let state = host.upgrade_state(|member| survey.is_away(member));
     let target = target.unwrap_or_else(|| state.target());
     match state.obstacle(target).filter(|_| host.own_versions().cluster < target) {
-        Some(Obstacle::TooOld(_)) => Err(too_old(&state, NEEDS_ALL, target)),
-        Some(Obstacle::Absent(names)) => Err(absent(&names, NEEDS_ALL)),
+        Some(Obstacle::TooOld(_)) => Err(too_old(&state, target)),
+        Some(Obstacle::Absent(names)) => Err(absent(&names)),
         Some(Obstacle::Unprepared(_)) | None => Ok(target),
     }
 }
@@ -54,34 +54,7 @@ pub async fn raise(host: &impl Host, target: ClusterVersion) -> Result<(), Failu
     Ok(())
 }
 
-/// Fails unless the cluster version supports a feature. `is_in_use` means that the cluster's use of the feature
-/// predates cluster versions.
-pub async fn require(host: &impl Host, feature: Feature, is_in_use: bool) -> Result<(), Failure> {
-    let version = feature.since();
-    if host.own_versions().cluster >= version {
-        return Ok(());
-    }
-    survey_latest(host).await?;
-    let (state, own) = (host.upgrade_state(|_| false), host.own_versions());
-    let what = format!("{feature} need cluster version {version}");
-    // No member has to prepare for this version. If there is no sign of a member that lacks it, as in a ring founded by
-    // this release, an absent member does not block. If it does lack the version, it is refused when it returns.
-    let is_presumed = version == ClusterVersion::USERS && (is_in_use || own.prepared > version);
-    match state.obstacle(version).filter(|_| own.cluster < version) {
-        Some(Obstacle::TooOld(_)) => Err(too_old(&state, &what, version)),
-        Some(Obstacle::Absent(names)) if !is_presumed => Err(absent(&names, &what)),
-        Some(Obstacle::Unprepared(names)) => {
-            let who = subject(&names, "is", "are");
-            let message =
-                format!("{what}, and {who} not prepared for it; nothing was changed. Finalize the upgrade first");
-            Err(Failure::with_message(ErrorCode::Unsupported, message))
-        }
-        None if host.region_role().is_linked => host.check_enabled(feature),
-        Some(Obstacle::Absent(_)) | None => host.blocking(move |host| host.raise_version(version)).await,
-    }
-}
-
-/// Sends this node's settings to a member and merges the reply. Skips a member whose release predates settings.
+/// Sends this node's settings to a member and merges the reply.
 pub async fn exchange_settings(
     host: &impl Host,
     member: &Member,
@@ -133,17 +106,17 @@ async fn exchange_with_all(host: &impl Host, prepare: Option<ClusterVersion>) ->
         .await
 }
 
-fn too_old(state: &UpgradeState, what: &str, version: ClusterVersion) -> Failure {
+fn too_old(state: &UpgradeState, version: ClusterVersion) -> Failure {
     let who = state.who_runs_what(|versions| versions.supported < version);
     Failure::with_message(
         ErrorCode::Unsupported,
-        format!("{what}, but {who}; nothing was changed. Upgrade every node first"),
+        format!("{NEEDS_ALL}, but {who}; nothing was changed. Upgrade every node first"),
     )
 }
 
-fn absent(names: &[String], what: &str) -> Failure {
+fn absent(names: &[String]) -> Failure {
     let message = format!(
-        "{what}, but {} not answer and may run an older release; nothing was changed. Start {}, or replace or force-remove nodes that are \
+        "{NEEDS_ALL}, but {} not answer and may run an older release; nothing was changed. Start {}, or replace or force-remove nodes that are \
          permanently lost",
         subject(names, "does", "do"),
         list(names)

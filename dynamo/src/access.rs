@@ -25,13 +25,7 @@ use self::{
     account::{Account, Grant, GrantState},
     storage::Options,
 };
-use crate::{
-    hlc,
-    ident::NodeId,
-    layout::codec::Writer,
-    staging::Timestamp,
-    upgrade::{ClusterVersion, Feature},
-};
+use crate::{hlc, ident::NodeId, layout::codec::Writer, staging::Timestamp};
 
 /// The maximum number of users, and of buckets with limits, including deleted ones.
 pub const ENTRIES_MAX: usize = 10_000;
@@ -133,27 +127,50 @@ pub struct UserChange {
 }
 
 /// Why a change is refused. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
     /// A name is 1 to 64 of certain characters.
+    #[error("{0:?} is not a valid name; use 1 to 64 characters from A-Z a-z 0-9 . _ -")]
     Name(String),
     /// Buckets are named in full, or by their beginning and `*`.
+    #[error("{0:?} is not a valid bucket pattern; use a bucket name, a prefix followed by *, or * for all buckets")]
     Buckets(String),
+    #[error(
+        "limit reached: at most {ENTRIES_MAX} users and buckets with limits, and {PER_USER_MAX} permissions and \
+         tokens per user"
+    )]
     TooMany,
     /// There is no such user.
+    #[error("there is no user {0:?}")]
     Unknown(String),
+    #[error("the user has no token {0:?}")]
     UnknownToken(String),
     /// The change would remove the last operator, leaving nobody able to administer the cluster.
+    #[error("the cluster would have users but no operator to manage them; create an operator first")]
     LastOperator,
     /// The change would remove the last user, and so turn authentication off.
+    #[error(
+        "removing the last user would turn authentication off; add another operator first, or run `quorate auth \
+         disable --yes`"
+    )]
     LastUser,
     /// A limit of stored bytes would limit nothing.
+    #[error(
+        "a user's storage limit applies to the buckets it owns, and {0} owns none; run `quorate auth grant {0} \
+         --owner BUCKET` first"
+    )]
     OwnsNothing(String),
     /// An owner has given or taken too many rights of this user.
+    #[error(
+        "a bucket owner can grant or revoke at most {SHARED_MAX} distinct permissions for {0}, and cannot grant more \
+         once the user has {SHARED_PER_USER_MAX}; use a bucket prefix followed by *, or ask an operator"
+    )]
     SharedTooMuch(String),
     /// A token-only user without a token could not connect.
+    #[error("{0} has no token and would be unable to connect; run `quorate auth token {0}` first")]
     NoToken(String),
     /// A bucket without a quota is never full, so it would never evict.
+    #[error("bucket {0} needs a quota to evict entries; set its maximum size (max_bytes) too")]
     NoQuota(String),
 }
 
@@ -388,33 +405,27 @@ impl AccessTable {
     }
 
     /// Changes a user with all that the cluster version allows. A user that is created with a token is token-only.
-    pub fn apply(
-        &mut self,
-        change: UserChange,
-        version: ClusterVersion,
-        wall_ms: u64,
-        node: NodeId,
-    ) -> Result<(), AccessError> {
+    pub fn apply(&mut self, change: UserChange, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
         let name = change.name.clone();
         if change.removes_all() && self.is_open() {
             return Ok(());
         }
         let is_new_with_token = change.add_token.is_some() && name != ANONYMOUS && self.user(&name).is_none();
         let mut table = self.clone();
-        table.track_causality(version, wall_ms, node);
+        table.track_causality(wall_ms, node);
         table.change_user(change, wall_ms, node)?;
-        if is_new_with_token && version >= Feature::TokenOnlyUsers.since() {
+        if is_new_with_token {
             table.set_token_only(&name, true, wall_ms, node)?;
         }
         *self = table;
         Ok(())
     }
 
-    /// Switches to the format in which changes record what they have seen, if the cluster version has it. A change of a
-    /// user must follow, because an empty table in that format is closed.
-    pub fn track_causality(&mut self, version: ClusterVersion, wall_ms: u64, node: NodeId) {
+    /// Switches to the format in which changes record what they have seen. A change of a user must follow, because an
+    /// empty table in that format is closed.
+    pub fn track_causality(&mut self, wall_ms: u64, node: NodeId) {
         self.keep_rescued(self.next_timestamp(wall_ms, node));
-        self.is_causal |= version >= Feature::Fences.since();
+        self.is_causal = true;
     }
 
     /// Changes a user, or creates it, in the name of the node that takes the change.
@@ -482,8 +493,7 @@ impl AccessTable {
         self.list_users();
     }
 
-    /// Sets whether a user must present a token. After this call, only nodes with
-    /// [`Feature::TokenOnlyUsers`](crate::upgrade::Feature::TokenOnlyUsers) can read the table.
+    /// Sets whether a user must present a token.
     pub fn set_token_only(
         &mut self,
         name: &str,
@@ -706,55 +716,3 @@ fn copy<T: Copy>(
 fn is_name(name: &str) -> bool {
     crate::ident::is_bucket_name(name.as_bytes())
 }
-
-impl core::fmt::Display for AccessError {
-    fn fmt(&self, formatter: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Name(name) => {
-                write!(formatter, "{name:?} is not a valid name; use 1 to 64 characters from A-Z a-z 0-9 . _ -")
-            }
-            Self::Buckets(name) => {
-                write!(
-                    formatter,
-                    "{name:?} is not a valid bucket pattern; use a bucket name, a prefix followed by *, or * for \
-                     all buckets"
-                )
-            }
-            Self::TooMany => write!(
-                formatter,
-                "limit reached: at most {ENTRIES_MAX} users and buckets with limits, and {PER_USER_MAX} permissions \
-                 and tokens per user"
-            ),
-            Self::Unknown(name) => write!(formatter, "there is no user {name:?}"),
-            Self::UnknownToken(name) => write!(formatter, "the user has no token {name:?}"),
-            Self::OwnsNothing(name) => write!(
-                formatter,
-                "a user's storage limit applies to the buckets it owns, and {name} owns none; run `quorate auth \
-                 grant {name} --owner BUCKET` first"
-            ),
-            Self::SharedTooMuch(name) => write!(
-                formatter,
-                "a bucket owner can grant or revoke at most {SHARED_MAX} distinct permissions for {name}, and \
-                 cannot grant more once the user has {SHARED_PER_USER_MAX}; use a bucket prefix followed by *, or \
-                 ask an operator"
-            ),
-            Self::NoToken(name) => {
-                write!(
-                    formatter,
-                    "{name} has no token and would be unable to connect; run `quorate auth token {name}` first"
-                )
-            }
-            Self::NoQuota(name) => {
-                write!(formatter, "bucket {name} needs a quota to evict entries; set its maximum size (max_bytes) too")
-            }
-            Self::LastUser => formatter.write_str(
-                "removing the last user would turn authentication off; add another operator first, or run `quorate \
-                 auth disable --yes`",
-            ),
-            Self::LastOperator => formatter
-                .write_str("the cluster would have users but no operator to manage them; create an operator first"),
-        }
-    }
-}
-
-impl core::error::Error for AccessError {}

@@ -33,7 +33,6 @@ use crate::{
     ring::Ring,
     tick::Tick,
     token::TokenKey,
-    upgrade::{ClusterVersion, Feature},
 };
 
 mod call;
@@ -169,12 +168,6 @@ impl Coordinator {
     /// Replaces the key of new contexts, and those that are accepted besides.
     pub fn set_token_keys(&mut self, token_key: TokenKey, accepted: Vec<TokenKey>) {
         (self.shared.config.token_key, self.shared.config.accepted_token_keys) = (token_key, accepted);
-    }
-
-    /// Enables the features of a cluster version.
-    pub fn set_version(&mut self, version: ClusterVersion) {
-        self.shared.config.has_stamps = version >= Feature::Stamps.since();
-        self.shared.config.has_fences = version >= Feature::Fences.since();
     }
 
     /// Must be called before the first operation that follows a change of the setting.

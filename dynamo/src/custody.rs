@@ -19,7 +19,6 @@ use crate::{
     operation::{ErrorCode, Failure},
     ring::Ring,
     settings::Settings,
-    upgrade::Feature,
 };
 
 /// The requested number of fallbacks per partition, in decimal, or `off`.
@@ -43,8 +42,7 @@ impl Custody {
 
     /// The value in effect, which requests must obey.
     pub fn of(settings: &Settings) -> Self {
-        let value = settings.get(SETTING_ENFORCED).filter(|_| settings.version() >= Feature::Custodians.since());
-        value.map_or(Self::OFF, Self::parse)
+        settings.get(SETTING_ENFORCED).map_or(Self::OFF, Self::parse)
     }
 
     /// The requested value, while it is not in effect.
@@ -180,7 +178,6 @@ mod tests {
         layout::{Layout, NodeIndex},
         ring::Ring,
         settings::Settings,
-        upgrade::ClusterVersion,
     };
 
     /// In partition 0, which nodes 0, 1 and 2 own.
@@ -221,8 +218,6 @@ mod tests {
     fn audits_stop_relying_on_custodians_before_requests_ignore_them() {
         let (layout, mut settings) = (Layout::round_robin(40, 8, 3), Settings::default());
         Custody::DEFAULT.found(&mut settings);
-        assert_eq!(Custody::of(&settings), Custody::OFF, "older nodes may be running");
-        settings.raise(ClusterVersion::NEWEST);
         let mut terms = Vec::from([Custody::term(&settings)]);
         for (value, before, after) in [("off", Custody::DEFAULT, Custody::OFF), ("14", Custody::OFF, Custody::DEFAULT)]
         {

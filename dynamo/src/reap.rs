@@ -68,7 +68,7 @@ pub struct Ticket {
     pub number: u64,
 }
 
-/// The parameters of a numbered audit. From cluster version 4 on, all audits are numbered.
+/// The parameters of an audit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// The leader's [`custody_term`]. If it has one, a node takes part only while it has the same.
@@ -83,7 +83,7 @@ pub enum Request {
     /// [`Reply::Clock`].
     Clock,
     /// Join a new audit and abandon any other: [`Reply::Opened`]. The driver merges `departures` durably first.
-    Open { epoch: u64, region_term: u64, departures: Arc<Departures>, rules: Option<Rules> },
+    Open { epoch: u64, region_term: u64, departures: Arc<Departures>, rules: Rules },
     /// Start the next step. Answered like [`Request::Poll`].
     Start { ticket: Ticket, step: Step },
     /// [`Reply::Working`] until the current step has ended, then its result.
@@ -105,14 +105,12 @@ pub enum Step {
     Sweep { scope: Scope, horizon: Horizon, salt: u64, blocked: BTreeSet<u32> },
     /// Note the hints and the partitions of former owners, now and until the audit fence: [`Reply::Begun`].
     Begin { salt: u64 },
-    /// Wait for the work that is running, then raise the mark: [`Reply::Drained`].
-    Drain,
-    /// The same in a numbered audit. The driver stores [`reserve_mark`] first.
+    /// Wait for the work that is running, then raise the mark to the audit's number: [`Reply::Drained`]. The driver
+    /// stores [`reserve_mark`] first.
     DrainTo { number: u64 },
-    /// Set the audit fence: refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`].
-    Fence { marks: Arc<BTreeMap<NodeId, Mark>> },
-    /// The same in a numbered audit. The number is the mark of every node except the absent ones. Those have not
-    /// drained, so only their clearances apply to them, and they can write as soon as they return.
+    /// Set the audit fence: refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`]. The number
+    /// is the mark of every node except the absent ones. Those have not drained, so only their clearances apply to
+    /// them, and they can write as soon as they return.
     FenceExcept { absent: Arc<BTreeMap<NodeIndex, u64>> },
     /// Have the owners remove the listed records that no node has noted: [`Reply::Counted`].
     Release { notes: Arc<Notes> },
@@ -127,8 +125,8 @@ pub enum Reply {
         ticket: Ticket,
         wall_ms: u64,
         is_stable: bool,
-        /// The node's [`Mark::count`], in a numbered audit.
-        mark: Option<u64>,
+        /// The node's [`Mark::count`].
+        mark: u64,
     },
     Working,
     Counted(Tally),
@@ -202,8 +200,6 @@ pub enum RegionAsk {
     Confirm { records: Vec<(StoreKey, u128)> },
     /// Like [`Request::Remove`], on every owner.
     Remove { clock: u64, records: Vec<(StoreKey, u128)> },
-    /// Whether a majority has no value at `clock`, which it would after a touch: [`Reply::Records`].
-    Expired { clock: u64, store_keys: Vec<StoreKey> },
     /// Run an [`Audit::barrier`]: [`Reply::Fenced`].
     Barrier { salt: u64 },
     /// Like [`Request::Hurry`], to the primary region alone.

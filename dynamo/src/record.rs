@@ -25,7 +25,7 @@
 //! acceptor    only in a register: promised ballot 2 × u64 | is accepted u8 | checksum u64
 //! ```
 
-use alloc::{borrow::Cow, vec::Vec};
+use alloc::borrow::Cow;
 
 use bytes::Bytes;
 
@@ -161,24 +161,12 @@ pub fn is_accepted(record: &[u8]) -> bool {
     record[1] == FLAGS_REGISTER && record[record.len() - size_of::<u64>() - 1] != 0
 }
 
-/// A valid record as clients before 0.3.0 can decode it.
+/// A valid record as an inspection shows it.
 pub fn without_guard(store_key: &StoreKey, record: Bytes) -> Bytes {
     let Some(Ok(Record { bucket, key, object, .. })) = (record[1] == FLAGS_GUARD).then(|| decode(store_key, &record))
     else {
         return record;
     };
-    encode(&Address { store_key: *store_key, bucket, key }, &Object { guard: None, ..object }).into()
-}
-
-/// A valid record as the backup command of 0.2.0 can merge it. That command drops every version whose operation is
-/// remembered as overwritten, including those that [`Object::settle`] keeps, with or without a guard.
-pub fn for_older_backup(store_key: &StoreKey, record: Bytes) -> Bytes {
-    let Ok(Record { bucket, key, mut object, .. }) = decode(store_key, &record) else { return record };
-    let kept: Vec<u64> = object.fingerprints().filter(|hash| object.is_spent(*hash)).collect();
-    if object.register.is_some() || kept.is_empty() && object.guard.is_none() {
-        return record;
-    }
-    object.spent.retain(|entry| !kept.contains(&entry.hash));
     encode(&Address { store_key: *store_key, bucket, key }, &Object { guard: None, ..object }).into()
 }
 

@@ -276,8 +276,6 @@ pub enum Pinning {
 pub struct UpdateTerms {
     /// Whether it has no changes, and only moves the expiry to a later time.
     pub is_touch: bool,
-    /// Whether all nodes can read states with notes of retries.
-    pub has_notes: bool,
     /// Whether an earlier attempt may have been applied.
     pub is_retry: bool,
     /// The object that the coordinator has read for the key, which the replica merges first.

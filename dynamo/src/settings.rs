@@ -10,7 +10,6 @@
 //! ```
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
-use core::fmt;
 
 use crate::{
     hlc,
@@ -40,10 +39,12 @@ struct Entry {
 }
 
 /// An error in decoding a table of settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsDecodeError {
     /// The first byte names a format that this program does not know.
+    #[error("they have format {0}, but this version supports {FORMAT}")]
     Format(u8),
+    #[error("they are damaged")]
     Damaged,
 }
 
@@ -139,29 +140,20 @@ impl Settings {
             }
             settings.entries.insert(name, Entry { timestamp, value: reader.take(length)?.to_vec() });
         }
-        let is_whole = reader.0.is_empty() && settings.version >= ClusterVersion::FIRST;
+        let is_whole = reader.0.is_empty() && settings.version >= ClusterVersion::UNSET;
         if is_whole { Ok(settings) } else { Err(SettingsDecodeError::Damaged) }
     }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { version: ClusterVersion::FIRST, entries: BTreeMap::new() }
+        Self { version: ClusterVersion::UNSET, entries: BTreeMap::new() }
     }
 }
 
 impl From<DecodeError> for SettingsDecodeError {
     fn from(_: DecodeError) -> Self {
         Self::Damaged
-    }
-}
-
-impl fmt::Display for SettingsDecodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Format(format) => write!(formatter, "they have format {format}, but this version supports {FORMAT}"),
-            Self::Damaged => formatter.write_str("they are damaged"),
-        }
     }
 }
 

@@ -24,31 +24,6 @@ pub struct ClusterVersion(pub u16);
 /// A feature that needs a minimum cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    StrongBuckets,
-    /// Users, their rights, and the limits of users and buckets.
-    Users,
-    /// Stamped writes and increments in strong buckets: registers get lanes, which older nodes can't read.
-    Stamps,
-    /// Users who must present a token: older nodes can't read a table that has one.
-    TokenOnlyUsers,
-    /// Restores and the backup history: older nodes would serve clients from partial data.
-    Restores,
-    /// Reaping by audits: older nodes send no marks, and would undo stripping.
-    Reaping,
-    /// Counters, sets, maps, groups and `touch`: older nodes refuse their operations and their records.
-    DataTypes,
-    /// The autopilot: older nodes neither store its policy nor send the reports that it needs.
-    Autopilot,
-    /// Regions: older nodes would neither stream their writes nor leave strong keys to the primary.
-    Regions,
-    /// Write fences and pins in records, and canceled updates in counters, sets and maps: older nodes can't read them.
-    Fences,
-    /// Eviction, compression and a bucket's own quota: older nodes can't read a table that has them.
-    StorageOptions,
-    /// A minimum and a maximum for increments: older nodes refuse the operation.
-    Bounds,
-    /// Custodians: older nodes keep hints for any key.
-    Custodians,
     /// Absolute deadlines for the operations that regions forward: older nodes refuse the message.
     Deadlines,
     /// Idempotency keys of native clients and of strong increments: older nodes refuse the operation, and can't read a
@@ -95,14 +70,10 @@ pub enum Obstacle<Member> {
 }
 
 impl ClusterVersion {
-    /// Release 42c0db0. Also the version of a cluster of which nothing is known yet.
-    pub const FIRST: Self = Self(1);
-    /// Release c68df649: strong buckets and users. Later programs prepare every directory for it when they open it.
-    pub const USERS: Self = Self(2);
-    /// Release 0.2.0: cluster settings, nodes that report their versions, and stamped writes.
-    pub const SETTINGS: Self = Self(3);
-    /// Release 0.3.0: records that stop late attempts of retried writes.
-    pub const FENCES: Self = Self(4);
+    /// Stands for any version below [`Self::OLDEST`], and for none. A node replaces it before it serves.
+    pub const UNSET: Self = Self(1);
+    /// Release 0.4.0. The oldest version that a node runs.
+    pub const OLDEST: Self = Self(4);
     /// Release 0.5.0: conditional writes outside strong buckets, and absolute deadlines for forwarded writes.
     pub const CONDITIONS: Self = Self(5);
     /// The newest that this program supports.
@@ -119,25 +90,14 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::Deadlines | Self::IdempotencyKeys => ClusterVersion::CONDITIONS,
-            Self::Bounds | Self::Custodians => ClusterVersion::FENCES,
-            Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Stamps
-            | Self::TokenOnlyUsers
-            | Self::Reaping
-            | Self::DataTypes
-            | Self::Restores
-            | Self::Autopilot
-            | Self::Regions => ClusterVersion::SETTINGS,
-            Self::Fences | Self::StorageOptions => ClusterVersion::FENCES,
         }
     }
 }
 
 impl NodeVersions {
-    /// The versions of a node from before [`ClusterVersion::SETTINGS`], which reports none.
-    pub fn unreported(supported: ClusterVersion) -> Self {
-        Self { supported, prepared: supported, cluster: ClusterVersion::FIRST }
-    }
+    /// Of a node that reports none. No cluster admits it.
+    pub const UNSET: Self =
+        Self { supported: ClusterVersion::UNSET, prepared: ClusterVersion::UNSET, cluster: ClusterVersion::UNSET };
 
     /// The version that a peer must be prepared for before this node exchanges data with it. Members are prepared
     /// before the cluster version rises. Other nodes are not asked, and this node may receive data of a version before
@@ -166,8 +126,8 @@ impl NodeVersions {
 /// The version that all members are prepared for. An item is `None` if that member has not reported its versions.
 pub fn agreed(members: impl IntoIterator<Item = Option<NodeVersions>>) -> ClusterVersion {
     let counted = members.into_iter().filter(|member| member.is_some() || !bug::is_on(Bug::FinalizeSkipsAbsentNode));
-    let prepared = counted.map(|member| member.map_or(ClusterVersion::FIRST, |versions| versions.prepared));
-    prepared.min().unwrap_or(ClusterVersion::FIRST)
+    let prepared = counted.map(|member| member.map_or(ClusterVersion::OLDEST, |versions| versions.prepared));
+    prepared.min().unwrap_or(ClusterVersion::OLDEST)
 }
 
 /// What keeps these members from a version; the obstacle that an operator must remove first.
@@ -193,21 +153,8 @@ impl fmt::Display for ClusterVersion {
 impl fmt::Display for Feature {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Self::StrongBuckets => "strong buckets",
-            Self::Users => "users and limits",
-            Self::Restores => "restores and the backup history",
-            Self::Stamps => "stamped writes",
-            Self::Reaping => "reaping audits",
-            Self::TokenOnlyUsers => "token-only users",
-            Self::DataTypes => "counters, sets, maps, groups and touch",
-            Self::Autopilot => "automatic ring changes",
-            Self::Regions => "regions",
-            Self::Bounds => "bounded increments",
-            Self::StorageOptions => "change feeds and the other storage options of buckets",
-            Self::Custodians => "custodians",
             Self::Deadlines => "absolute deadlines",
             Self::IdempotencyKeys => "idempotency keys",
-            Self::Fences => "write fences",
         })
     }
 }

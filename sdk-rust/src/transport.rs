@@ -168,7 +168,7 @@ fn no_answer(address: &str, limit: Duration) -> Error {
 /// The test is on the prepared version, because the cluster version of a new ring takes a moment to reach it.
 fn check_release(hello: &HelloReply, system_ms: u64, address: &str) -> Result<(), Error> {
     let remedy = match hello.versions {
-        Some(versions) if system_ms > 0 && versions.prepared >= ClusterVersion::FENCES => return Ok(()),
+        Some(versions) if system_ms > 0 && versions.prepared >= ClusterVersion::OLDEST => return Ok(()),
         Some(_) if system_ms > 0 => "Run `quorate upgrade finalize` with the command of release 0.4.0",
         _ => "Upgrade the cluster",
     };

@@ -18,10 +18,7 @@ use std::{
     },
 };
 
-use control::{
-    ClusterState,
-    tables::{ClusterTable, Table},
-};
+use control::tables::{ClusterTable, Table};
 use dynamo::{
     access::{ANONYMOUS, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
@@ -197,8 +194,7 @@ impl Access {
         match request {
             UsersRequest::List => {}
             UsersRequest::User(change) => {
-                let version = self.membership.own_versions().cluster;
-                self.change(|table| table.apply(change, version, wall_ms(), self.me).map_err(refused))?;
+                self.change(|table| table.apply(change, wall_ms(), self.me).map_err(refused))?;
             }
             UsersRequest::Bucket { bucket, limits } => {
                 self.change(|table| table.limit_bucket(bucket, limits, wall_ms(), self.me).map_err(refused))?;
@@ -226,7 +222,7 @@ impl Access {
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         self.change(|table| {
-            table.track_causality(self.membership.own_versions().cluster, wall_ms(), self.me);
+            table.track_causality(wall_ms(), self.me);
             table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
         })
     }
@@ -288,7 +284,7 @@ impl Access {
 
     /// Whether each node passes a change of the table on to a few others.
     pub fn is_relayed(&self) -> bool {
-        topology::relays_users(&self.membership.layout(), self.membership.own_versions().prepared)
+        topology::is_large(&self.membership.layout())
     }
 
     /// Changes the table here, and then on all nodes.

@@ -113,9 +113,6 @@ pub struct Config {
     /// Not a setting: `serve --compact` asks for all data files to be compacted before the node serves.
     #[config(default = false)]
     pub compact_at_startup: bool,
-    /// Not a setting: true in a local cluster, whose initial members (founders) all run the same executable.
-    #[config(default = false)]
-    pub founders_have_same_release: bool,
 }
 
 /// Encryption of all connections, with clients and between nodes.

@@ -221,7 +221,7 @@ fn nodes_with_journals_and_without_blocks_serve_on() {
         released.status();
         check(&released);
         let format = fs::read_to_string(released.folder.path().join("n1/data/FORMAT")).expect("it has a format");
-        assert_eq!(format, "quorate data directory, format 5\n");
+        assert_eq!(format, "quorate data directory, format 7\n");
     }
 }
 

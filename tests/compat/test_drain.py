@@ -1,26 +1,19 @@
 """A drain waits for the operations of clients, but not for a node's work as a replica, which continues."""
 
 import os
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from threading import Event
 
 import pytest
-from cluster import Cluster, binary, slow_disk
+from cluster import Cluster, slow_disk
 from region_clusters import Region, Regions, wait_for
 
 pytestmark = pytest.mark.long
 
-RELEASES = Path(binary()).resolve().parents[1] / "releases"
 
-
-@pytest.mark.parametrize("release", [None, "bab6b04b", "5880542b"])
-def test_a_node_that_is_always_busy_as_a_replica_can_be_drained(release):
-    if release:
-        subprocess.run([Path(__file__).with_name("build-releases"), RELEASES], check=True)
+def test_a_node_that_is_always_busy_as_a_replica_can_be_drained():
     with ThreadPoolExecutor() as pool, Regions() as world:
-        cluster = world.enter_context(Cluster(3, program=release and RELEASES / release / "quorate"))
+        cluster = world.enter_context(Cluster(3))
         cluster.nodes[2].start(LD_PRELOAD=slow_disk(cluster.folder))
         for node in cluster.nodes:
             node.wait_for_peers(2)
@@ -33,7 +26,7 @@ def test_a_node_that_is_always_busy_as_a_replica_can_be_drained(release):
 
         writers = [pool.submit(write, ring.db) for _ in range(4)]
         wait_for(lambda: ring.metric("store_records") > 600)
-        output = ring.run(f"node drain n3 --force --wait --wait-timeout {60 if release else 25}s")
+        output = ring.run("node drain n3 --force --wait --wait-timeout 25s")
         assert "; 0 still in flight" in output
         cluster.nodes[2].stop()
         done.set()

@@ -1,5 +1,5 @@
 """Finalizing an upgrade, also when nodes are absent or killed. The nodes run this release in a ring founded with the
-cluster version of c68df649, as after a rolling restart; `test_releases.py` has the real releases."""
+cluster version of 0.4.0, as after a rolling restart; `test_releases.py` has the real release."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from upgrades import EXIT_MAYBE_APPLIED, EXIT_REFUSED, EXIT_UNAVAILABLE, Operato
 
 @pytest.fixture
 def operator() -> Iterator[Operator]:
-    with Cluster(nodes=3, settings={"cluster.version": 2}) as cluster:
+    with Cluster(nodes=3, settings={"cluster.version": 4}) as cluster:
         operator = Operator(cluster)
         operator.wait_until_connected()
         operator.load()
@@ -24,7 +24,7 @@ def test_finalization_is_pending_until_every_member_takes_part(operator):
     n1, _, n3 = nodes = operator.cluster.nodes
     assert "upgrade: finalization is pending" in operator.run("status", "--summary")
     assert json.loads(fetch(n1, "/v1/status"))["summary"]["upgrade"]["state"] == "pending"
-    assert {'quorate_upgrade_state{state="pending"} 1.0', "quorate_cluster_version 2.0"} <= metrics(n1)
+    assert {'quorate_upgrade_state{state="pending"} 1.0', "quorate_cluster_version 4.0"} <= metrics(n1)
 
     n3.kill()
     assert "n3 does not answer" in operator.run("upgrade", "finalize", code=EXIT_UNAVAILABLE)
@@ -32,14 +32,14 @@ def test_finalization_is_pending_until_every_member_takes_part(operator):
     n3.start()
     operator.wait_until_connected()
     assert [node["can_go_back"] for node in operator.ask("upgrade", "status")["nodes"]] == [True] * 3
-    assert [format_of(node) for node in nodes] == [5] * 3
+    assert [format_of(node) for node in nodes] == [7] * 3
 
     # A node that waits to join is no member yet, and must be prepared before it gets data.
     newcomer = operator.cluster.add_node()
     until("n4 waits to join", lambda: operator.ask("status", "--summary")["waiting"] == ["n4"])
-    assert format_of(newcomer) == 5
+    assert format_of(newcomer) == 7
     assert operator.ask("upgrade", "finalize") == {"cluster_version": 5, "changed": True}
-    assert operator.ask("upgrade", "finalise") == {"cluster_version": 5, "changed": False}
+    assert operator.ask("upgrade", "finalize") == {"cluster_version": 5, "changed": False}
     operator.commit_ring()
     assert [format_of(node) for node in nodes] == [8] * 4
     assert "upgrade" not in operator.run("status", "--summary")
@@ -70,7 +70,7 @@ def test_a_node_that_is_killed_while_it_prepares_loses_nothing(operator, victim)
 
     nodes[victim].start()
     operator.wait_until_connected()
-    assert (format_of(nodes[victim]), operator.state()[1]) == (5, 2)
+    assert (format_of(nodes[victim]), operator.state()[1]) == (7, 4)
     if victim > 0:
         assert "upgrade: finalization is incomplete" in operator.run("status", "--summary")
     operator.run("upgrade", "finalize")
@@ -89,22 +89,22 @@ def test_a_member_that_is_gone_blocks_until_it_is_removed(operator):
 
 
 def test_a_newcomer_is_prepared_only_for_the_version_of_its_ring() -> None:
-    with Cluster(nodes=1, settings={"cluster.version": 3}) as cluster:
+    with Cluster(nodes=1, settings={"cluster.version": 4}) as cluster:
         operator = Operator(cluster)
         cluster.add_node()
         operator.commit_ring()
-        assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("pending", 3), [6, 6])
-        assert "can still roll back to 0.2.0" in operator.run("upgrade", "status")
+        assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("pending", 4), [7, 7])
+        assert "can still roll back to 0.4.0" in operator.run("upgrade", "status")
 
 
 def test_a_backup_is_not_restored_into_a_lower_version(tmp_path: Path) -> None:
-    with Cluster(nodes=1) as new, Cluster(nodes=1, settings={"cluster.version": 3}) as old:
+    with Cluster(nodes=1) as new, Cluster(nodes=1, settings={"cluster.version": 4}) as old:
         source, target = Operator(new), Operator(old)
         source.load()
         source.run("backup", "create", str(tmp_path))
         for selection in ([], ["--bucket", "default"]):
             message = target.run("backup", "restore", str(tmp_path), *selection, code=EXIT_REFUSED)
-            assert "the backup needs cluster version 5, but this cluster has 3" in message
+            assert "the backup needs cluster version 5, but this cluster has 4" in message
         assert target.run("kv", "scan") == ""
         target.run("upgrade", "finalize")
         target.run("backup", "restore", str(tmp_path))

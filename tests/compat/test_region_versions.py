@@ -14,12 +14,12 @@ def world() -> Iterator[Regions]:
 
 
 def test_no_region_raises_its_version_until_all_are_prepared(world: Regions) -> None:
-    eu, us = world.linked({"cluster.version": 3}, eu=1, us=3)
+    eu, us = world.linked({"cluster.version": 4}, eu=1, us=3)
     nodes = [*eu.nodes, *us.nodes]
     us.nodes[2].kill()
     message = eu.run("upgrade finalize", code=EXIT_UNAVAILABLE)
     assert "region us" in message and "n3 does not answer" in message
-    assert [format_of(node) for node in nodes] == [6] * 4
+    assert [format_of(node) for node in nodes] == [7] * 4
     us.revive()
     Operator(us.cluster).wait_until_connected()
 
@@ -27,10 +27,10 @@ def test_no_region_raises_its_version_until_all_are_prepared(world: Regions) -> 
     obstacle = us.nodes[2].data / "data/FORMAT.new"
     obstacle.mkdir()
     eu.run("upgrade finalize", code=EXIT_MAYBE_APPLIED)
-    assert [format_of(node) for node in nodes] == [8, 8, 8, 6]
+    assert [format_of(node) for node in nodes] == [8, 8, 8, 7]
     eu.kill()
     eu.revive()
-    assert [Operator(region.cluster).state() for region in (eu, us)] == [("finalizing", 3)] * 2
+    assert [Operator(region.cluster).state() for region in (eu, us)] == [("finalizing", 4)] * 2
     replicate(eu, us, "interrupted")
 
     obstacle.rmdir()
@@ -41,10 +41,10 @@ def test_no_region_raises_its_version_until_all_are_prepared(world: Regions) -> 
 
 
 def test_rings_are_linked_only_at_the_same_version(world: Regions) -> None:
-    eu, us = world.start("eu", settings={"cluster.version": 3}), world.start("us")
-    assert "its cluster version is 5, but this region has 3" in eu.add(us, code=EXIT_REFUSED)
-    assert "its cluster version is 3, but this region has 5" in us.add(eu, code=EXIT_REFUSED)
-    assert format_of(eu.nodes[0]) == 6
+    eu, us = world.start("eu", settings={"cluster.version": 4}), world.start("us")
+    assert "its cluster version is 5, but this region has 4" in eu.add(us, code=EXIT_REFUSED)
+    assert "its cluster version is 4, but this region has 5" in us.add(eu, code=EXIT_REFUSED)
+    assert format_of(eu.nodes[0]) == 7
     eu.run("upgrade finalize")
     eu.add(us)
     replicate(eu, us, "linked")

@@ -14,6 +14,13 @@ from cluster import WAIT_SECONDS, Cluster, Node, binary
 EXIT_UNAVAILABLE, EXIT_MAYBE_APPLIED, EXIT_REFUSED = 6, 7, 8
 
 
+def previous_release() -> Path:
+    """The command of release 0.4.0, which is built from Git history if it is missing."""
+    releases = Path(os.environ.get("QUORATE_RELEASES") or Path(binary()).resolve().parents[1] / "releases")
+    subprocess.run([Path(__file__).with_name("build-releases"), releases], check=True)
+    return releases / "560bcc03/quorate"
+
+
 class Operator:
     """Runs the command on a cluster, with the token of `token` once that is set."""
 

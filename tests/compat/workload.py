@@ -1,6 +1,6 @@
 """An application that works until its standard input closes, with whichever release of the client it is given.
 
-    workload.py NAME ENDPOINTS TOKEN [--data-types] [--rankings]
+    workload.py NAME ENDPOINTS TOKEN
 
 It prints a line after each round. Any failed operation or wrong answer ends it with an exception.
 """
@@ -12,7 +12,7 @@ import quorate
 
 
 def main() -> None:
-    name, endpoints, token, *options = sys.argv[1:]
+    name, endpoints, token = sys.argv[1:]
     with quorate.connect(endpoints, token=token, timeout=60, connect_timeout=30) as db:
         carts, strong = db.bucket("carts"), db.bucket("strong")
         rounds, fence = 0, 0
@@ -28,11 +28,9 @@ def main() -> None:
                 # Two holders would lose one of these updates.
                 found = carts.get("under the lock")
                 carts.put("under the lock", str(int(found.value) + 1), context=found.context)
-            if "--data-types" in options:
-                update_data_types(carts, name, rounds)
-            if "--rankings" in options:
-                carts.ranking("rounds").add(name, 1)
-                assert dict(carts.ranking("rounds").top(10))[name] == rounds + 1
+            update_data_types(carts, name, rounds)
+            carts.ranking("rounds").add(name, 1)
+            assert dict(carts.ranking("rounds").top(10))[name] == rounds + 1
             rounds += 1
             print(rounds, flush=True)
 

@@ -46,9 +46,6 @@ SETTINGS: Mapping[str, object] = {
     "cluster.secret": "only for tests, long enough",
 }
 
-# Release 42c0db0 refuses these keys.
-LATER_KEYS = ("any_filesystem", "busy_poll", "http.listen")
-
 _reservations: list[ExitStack] = []
 
 
@@ -169,8 +166,7 @@ class Node:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
         if self.clock:
             variables["LD_PRELOAD"] = f"{self.clock.library} {variables.get('LD_PRELOAD', '')}"
-        known = {key: value for key, value in self.settings.items() if not self._is_first() or key not in LATER_KEYS}
-        self.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in known.items()))
+        self.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in self.settings.items()))
         command = [self.program or binary(), "serve", "--config", self.configuration, "--until-stdin-closes", *options]
         with self.network(), self._log.open("ab") as log:
             self._log_start = log.tell()
@@ -180,16 +176,10 @@ class Node:
 
     def wait(self) -> None:
         """Waits until the node is ready."""
-        if self._is_first():
-            self.wait_for_log("serving")
-            return
         self._wait_for("/health/ready", "is not ready", lambda _: True)
 
     def wait_for_peers(self, count: int, token: str | None = None) -> None:
         """Waits until the node reaches so many others. It is ready before that, but refuses requests that need them."""
-        if self._is_first():
-            # It has no HTTP; the test has to ask the command.
-            return
         up = re.compile(r"^quorate_peer_up\{.*\} 1\b", re.MULTILINE)
         # Large rings have only the totals, and earlier releases only the series.
         totals = re.compile(r'^quorate_peers\{state="(?:up|suspect)"\} (\d+)', re.MULTILINE)
@@ -285,9 +275,6 @@ class Node:
 
     def _last_log(self) -> str:
         return self._log.read_bytes()[self._log_start :].decode(errors="replace")
-
-    def _is_first(self) -> bool:
-        return self.program is not None and self.program.parent.name == "42c0db0"
 
 
 class FakeClock:

@@ -9,7 +9,6 @@ use dynamo::{
     layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
     staging::{Change, Subject},
-    upgrade::Feature,
 };
 use reports::{
     autopilot::{Activity, AutopilotAction, AutopilotReport, State, refused},
@@ -27,7 +26,6 @@ use crate::{
 /// Executes an operator's action, and propagates it to the other members.
 pub async fn apply(host: &impl Host, action: AutopilotAction) -> Result<AutopilotReport, Failure> {
     action.check()?;
-    upgrade::require(host, Feature::Autopilot, false).await?;
     // The action builds on the newest layout and policy.
     let survey = collect_reports(host).await?;
     let epoch = survey.epoch();

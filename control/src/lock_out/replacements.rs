@@ -14,7 +14,6 @@ use dynamo::{
     layout::Layout,
     operation::Failure,
     reap::{Audit, AuditPlan, Scope, participants},
-    upgrade::Feature,
 };
 
 use super::LOG;
@@ -30,8 +29,7 @@ const WAITING_FACTOR: u32 = 8;
 pub(crate) async fn check_replacements(host: &impl Host) {
     loop {
         let (layout, mut peers, mut responded) = (host.layout(), None, BTreeSet::new());
-        let is_checker =
-            host.own_versions().cluster >= Feature::Custodians.since() && host.members().is_acceptor(host.id());
+        let is_checker = host.members().is_acceptor(host.id());
         let pause = host.tuning().reaper_poll * layout.members.len().div_ceil(MEMBERS_PER_POLL) as u32;
         let changed = || host.wait_for_layout(|next| next.epoch > layout.epoch);
         while is_checker && host.ring().epoch() == layout.epoch && host.state().departures.get().unchecked_count() > 0 {

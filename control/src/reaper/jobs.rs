@@ -8,7 +8,6 @@ use dynamo::{
     layout::Layout,
     operation::Failure,
     reap::{Job, JobResult, Strip, Ticket},
-    region_role::RegionRole,
 };
 use reports::reap::ReapStatus;
 
@@ -43,7 +42,7 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
     let layout = host.layout();
     match job {
         Job::Sweep(sweep) => {
-            let rules = tasks::is_upgraded(host).then(|| Arc::clone(&layout));
+            let rules = Some(Arc::clone(&layout));
             let mut sweep = sweep.with_limit(host.tuning().listed_max).with_rules(rules);
             host.reaping().progress().swept = Some(sweep.filter().clone());
             tasks::run(host, &layout, &mut sweep, || host.reaping().participant().is_current(ticket))
@@ -91,9 +90,7 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         host.reaping().progress().overdue_ms = None;
         let (began, stripped) = (host.uptime(), host.reaping().progress().totals.stripped);
         let (mut task, layout) = with_state(host, |state, layout| (Strip::new(state, grace_ms), Arc::clone(layout)));
-        let role = if tasks::is_upgraded(host) { RegionRole::STANDALONE } else { host.region_role() };
-        task = task.in_region(role);
-        if let Err(failure) = strip(host, &layout, &mut task, role).await {
+        if let Err(failure) = strip(host, &layout, &mut task).await {
             tracing::debug!(target: "server::reaper::jobs", why = %failure.message, "expired values were not stripped");
         }
         (last_pass, took) = (host.uptime(), host.elapsed(began));
@@ -104,14 +101,13 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
     }
 }
 
-async fn strip(host: &impl Host, layout: &Layout, strip: &mut Strip, role: RegionRole) -> Result<(), Failure> {
+async fn strip(host: &impl Host, layout: &Layout, strip: &mut Strip) -> Result<(), Failure> {
     let tally = tasks::run(host, layout, strip, || true).await??;
     {
         let totals = &mut host.reaping().progress().totals;
         totals.stripped += tally.removed;
         totals.stripped_bytes += tally.removed_bytes;
     }
-    // The other regions were not asked about hints.
-    let Some(horizon) = strip.horizon().filter(|_| !role.is_linked) else { return Ok(()) };
+    let Some(horizon) = strip.horizon() else { return Ok(()) };
     strip_hints(host, horizon).await
 }

@@ -132,8 +132,7 @@ fn membership(host: &impl Host) -> Option<(u64, u64, Vec<NodeIndex>)> {
 }
 
 fn take_pressure(host: &impl Host) -> Option<Vec<String>> {
-    let pressure = host.reaping().progress().pressure.take();
-    pressure.filter(|_| tasks::is_upgraded(host)).map(Vec::from_iter)
+    host.reaping().progress().pressure.take().map(Vec::from_iter)
 }
 
 /// Passes requests for an audit on to the leader, and from there to the primary region. A request that is lost is made

@@ -15,7 +15,7 @@ use dynamo::{
     token,
 };
 
-use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first, is_upgraded};
+use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first};
 use crate::{ClusterState, Host};
 
 /// Time for the other nodes to finish their removals, so that few dead records are left to read.
@@ -68,7 +68,7 @@ pub(super) async fn settle(host: &impl Host, view: View, records: &[Candidate]) 
 
 async fn free(host: &impl Host, filter: Filter, clock: u64) {
     let layout = host.layout();
-    if !is_upgraded(host) || !layout.buckets.keys().any(|name| layout.is_strong(name)) {
+    if !layout.buckets.keys().any(|name| layout.is_strong(name)) {
         return;
     }
     let mut views: Vec<View> =

@@ -10,11 +10,10 @@ use dynamo::{
     reap::{self, NodeState, Reply, Request, Scope, Step, confirms},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     settings::Settings,
-    upgrade::Feature,
 };
 use reports::reap::ReapRun;
 
-use crate::{ClusterState, Host, upgrade};
+use crate::{ClusterState, Host};
 
 /// Yield to the thread's other work after confirming this many records: about a tenth of a millisecond.
 const RECORDS_PER_TURN: usize = 32;
@@ -122,7 +121,6 @@ async fn confirm(host: &impl Host, view: View, records: &[(StoreKey, u128)]) -> 
 
 /// Queues an operator's audit, if this node may lead. The operator may know before it does that the leader is down.
 pub async fn request_run(host: &impl Host, scope: Scope, dry_run: bool) -> Result<ReapRun, Failure> {
-    upgrade::require(host, Feature::Reaping, false).await?;
     let known = host.members();
     if known.me.is_none() || reap::leader(known.layout()) != known.me && custody_term(host).is_none() {
         let message = "another node leads reaping audits; nothing was done. Fetch the ring and try again";

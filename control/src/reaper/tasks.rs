@@ -9,7 +9,6 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     reap::{Answer, Ask, Next, Reply, Request, Task},
     replica::WriteOperation,
-    upgrade::Feature,
 };
 use futures_util::{
     FutureExt, StreamExt,
@@ -68,11 +67,6 @@ pub(super) async fn run<T: Task>(
         }
     }
     Err(Failure::new(ErrorCode::Unavailable, "the audit was abandoned"))
-}
-
-/// Whether all nodes support audits under pressure, hidden records and the stripping of strong values.
-pub(super) fn is_upgraded(host: &impl Host) -> bool {
-    host.own_versions().cluster >= Feature::Fences.since()
 }
 
 /// Whether this node is the first live owner of a partition. Any owner may free a key, but each starts with the

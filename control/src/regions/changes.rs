@@ -8,7 +8,6 @@ use dynamo::{
     bug::{self, Bug},
     ident::is_bucket_name,
     operation::{ErrorCode, Failure},
-    upgrade::Feature,
     version::register::Ballot,
 };
 
@@ -250,10 +249,7 @@ impl<H: Host> Replicator<H> {
         (next.term, next.primary) = (next.version, *me);
         next.change = Some(Change { region: *me, phase: Phase::Recovering });
         let lost_epochs = lost.iter().filter_map(|id| list.region(*id)).map(|region| region.ring.epoch + LOST_EPOCHS);
-        next.ballot_base += lost_epochs.sum::<u64>();
-        if self.host.versions().cluster >= Feature::Fences.since() {
-            next.ballot_base += TAKEOVER_UNIT;
-        }
+        next.ballot_base += lost_epochs.sum::<u64>() + TAKEOVER_UNIT;
         self.ask_region(arbiter, Request::TakeOver(next)).await.map(drop)
     }
 

@@ -63,7 +63,7 @@ impl<H: Host> Replicator<H> {
         let (promised, own) = (vote.promised, vote.accepted.clone());
         votes.push(vote);
         self.host.save_votes(&votes.encode())?;
-        if let Some(accepted) = own.as_ref().filter(|it| it.0 == ballot && self.has_generations()) {
+        if let Some(accepted) = own.as_ref().filter(|it| it.0 == ballot) {
             let mut settings = Settings::default();
             // Within a version, the highest bytes win, and they begin with the ballot.
             settings.set_versioned(&vote_setting(version), accepted.encode(), version);

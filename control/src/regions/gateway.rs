@@ -14,7 +14,6 @@ use dynamo::{
     operation::Failure,
     quorum::{CONFIGURATIONS_MAX, majority},
     ring::Ring,
-    upgrade::Feature,
     watch::late_writes,
 };
 
@@ -119,8 +118,8 @@ impl<H: Host> Replicator<H> {
     /// [Announces](dynamo::watch::Announcement) the late imports. Returns the answers to those that must not be sent,
     /// because no majority knows of them.
     async fn announce_late_imports(self: &Rc<Self>, queries: &[Query]) -> BTreeMap<usize, Answer> {
-        let (is_supported, now_ms) = (self.host.versions().cluster >= Feature::Fences.since(), self.host.wall_ms());
-        let late = queries.iter().enumerate().filter(|_| is_supported).filter_map(|(at, query)| {
+        let now_ms = self.host.wall_ms();
+        let late = queries.iter().enumerate().filter_map(|(at, query)| {
             let Query::Import(key, record) = query else { return None };
             Some((at, Query::Announce(*key, late_writes(key, record, now_ms)?)))
         });

@@ -12,10 +12,9 @@ use dynamo::{
     bug::{self, Bug},
     ident::NodeId,
     layout::NodeIndex,
-    operation::{ErrorCode, Failure},
+    operation::Failure,
     quorum::majority,
     settings::Settings,
-    upgrade::Feature,
 };
 
 use super::{
@@ -90,16 +89,9 @@ pub fn has_region_state(settings: &Settings) -> bool {
 }
 
 impl<H: Host> Replicator<H> {
-    /// Whether this process may replicate with a region. An unprepared directory needs no verification, because regions
-    /// that have generations reject it for its version.
+    /// Whether this process may replicate with a region.
     pub(super) fn is_verified(&self, link: &Link) -> bool {
-        link.is_verified.get()
-            || self.host.versions().prepared < Feature::Fences.since()
-            || bug::is_on(Bug::OldRegionReplicates)
-    }
-
-    pub(super) fn has_generations(&self) -> bool {
-        self.host.versions().cluster >= Feature::Fences.since()
+        link.is_verified.get() || bug::is_on(Bug::OldRegionReplicates)
     }
 
     /// Fails unless this ring has the generation that a region has witnessed.
@@ -108,12 +100,8 @@ impl<H: Host> Replicator<H> {
             return Ok(());
         }
         let (series, _) = self.series(link.region)?;
-        match self.ask_witness(series, Generation::default()).await {
-            Ok(witnessed) => self.find_generation(series, witnessed).await?,
-            // A region with an older release has witnessed nothing.
-            Err(failure) if failure.code == ErrorCode::Unsupported && !self.has_generations() => {}
-            Err(failure) => return Err(Failure { maybe_applied: false, ..failure }),
-        }
+        let witnessed = self.ask_witness(series, Generation::default()).await;
+        self.find_generation(series, witnessed.map_err(|failure| Failure { maybe_applied: false, ..failure })?).await?;
         link.is_verified.set(true);
         Ok(())
     }
@@ -176,17 +164,14 @@ impl<H: Host> Replicator<H> {
         loop {
             let ring = self.host.ring();
             let layout = ring.newest();
-            if self.has_generations() {
-                if acceptors != layout.electors {
-                    acceptors.clone_from(&layout.electors);
-                    is_due |= is_among(&acceptors);
-                }
-                is_due |=
-                    link.has_traffic.get() && self.host.random() % (layout.members.len() as u64) < STARTS_PER_TICK;
-                if is_due && link.error.borrow().is_none() {
-                    link.has_traffic.set(false);
-                    is_due = self.start_generation(link).await.is_err();
-                }
+            if acceptors != layout.electors {
+                acceptors.clone_from(&layout.electors);
+                is_due |= is_among(&acceptors);
+            }
+            is_due |= link.has_traffic.get() && self.host.random() % (layout.members.len() as u64) < STARTS_PER_TICK;
+            if is_due && link.error.borrow().is_none() {
+                link.has_traffic.set(false);
+                is_due = self.start_generation(link).await.is_err();
             }
             let was_down = link.error.borrow().is_some();
             let reconnected = link.ready.until(|| was_down && link.error.borrow().is_none());
@@ -196,9 +181,6 @@ impl<H: Host> Replicator<H> {
 
     /// Makes every other region detect the copies of this one that were taken until now.
     pub(super) async fn outdate_copies(self: &Rc<Self>) -> Result<(), Failure> {
-        if !self.has_generations() {
-            return Ok(());
-        }
         join_all(self.links().iter().map(|link| self.start_generation(link))).await.into_iter().collect()
     }
 
@@ -251,9 +233,7 @@ impl<H: Host> Replicator<H> {
         let ring = self.host.ring();
         let acceptors = &ring.newest().electors;
         let (latest, responders) = self.merge_on(acceptors, ring.epoch(), series, generation).await;
-        // Before finalization, acceptors may run a release that does not know the request.
-        let needs_majority = self.has_generations() || generation.number > 0;
-        if needs_majority && responders.len() < majority(acceptors.len(), 0) {
+        if responders.len() < majority(acceptors.len(), 0) {
             return Err(unavailable(
                 "a region's acceptors are changing, or no majority responded; see `quorate status` there",
             ));

@@ -124,9 +124,6 @@ impl<H: Host> Replicator<H> {
         let queries: Vec<Query> = match ask {
             RegionAsk::Confirm { records } => records.into_iter().map(|it| Query::Confirm(it.0, it.1)).collect(),
             RegionAsk::Remove { clock, records } => records.iter().map(|it| Query::Remove(it.0, it.1, clock)).collect(),
-            RegionAsk::Expired { clock, store_keys } => {
-                store_keys.iter().map(|it| Query::Expired(*it, clock)).collect()
-            }
             RegionAsk::Hurry { full } => {
                 let primary = known.list.decider().ok_or_else(unexpected)?;
                 return self.ask_region(primary, Request::Hurry { full }).await.map(|_| reap::Reply::Working);
@@ -154,9 +151,8 @@ impl<H: Host> Replicator<H> {
     }
 
     async fn flags(self: &Rc<Self>, link: &Link, me: RegionId, queries: &[Query]) -> Result<Vec<bool>, Failure> {
-        let needs_all = !matches!(queries.first(), Some(Query::Expired(..)));
         let (mut flags, mut differing) = (Vec::new(), Vec::<StoreKey>::new());
-        for (query, answer) in queries.iter().zip(self.query(link.region, queries, needs_all).await?.answers) {
+        for (query, answer) in queries.iter().zip(self.query(link.region, queries, true).await?.answers) {
             flags.push(answer == Answer::Flag(true));
             match (query, answer) {
                 (Query::Confirm(key, _), Answer::Flag(false)) => differing.push(*key),
@@ -167,7 +163,7 @@ impl<H: Host> Replicator<H> {
         }
         // So that the next audit can remove them.
         for (source, sink) in [(link.region, me), (me, link.region)] {
-            self.transfer(link, Direction { source, sink, needs_all }, &differing).await?;
+            self.transfer(link, Direction { source, sink, needs_all: true }, &differing).await?;
         }
         Ok(flags)
     }

@@ -12,7 +12,6 @@ use dynamo::{
     proposer::ProposalOutcome,
     rebalance_progress::RebalanceProgress,
     ring::Ring,
-    upgrade::Feature,
 };
 use futures_util::future::join_all;
 use schema::convert::{CommitRequest, CommitResult};
@@ -28,7 +27,6 @@ use crate::{
     ClusterState, Host,
     members::is_present,
     survey::{ANSWER_TIMEOUT, MemberReports, catch_up, collect_reports},
-    upgrade,
 };
 
 const LOG: &str = "server::membership::committing";
@@ -162,9 +160,6 @@ pub async fn announce(host: &impl Host) {
 
 /// Proposes `next` as the successor of `layout`.
 pub(crate) async fn decide(host: &impl Host, layout: Arc<Layout>, next: &Layout) -> Result<CommitResult, Failure> {
-    if next.buckets.keys().any(|name| next.is_strong(name) && !layout.is_strong(name)) {
-        upgrade::require(host, Feature::StrongBuckets, layout.has_strong_bucket()).await?;
-    }
     hand_over(host, &layout, next).await?;
     seal_for_rejoins(host, &layout, next).await?;
     match propose(host, Arc::clone(&layout), next).await? {

@@ -92,11 +92,8 @@ async fn report_departure(host: &impl Host, departure: Departures) -> Result<(),
     host.offload(move |host| host.join_departures(&departure)).await?;
     let survey = collect_reports(host).await?;
     let mut others = survey.answers.iter().filter(|(id, _)| *id != host.id()).map(|(_, answer)| &answer.departures);
-    // Nodes of earlier versions remember no departures; if all others are such nodes, their answer is enough.
-    let can_remember = others.clone().any(|theirs| *theirs != Departures::default());
     let is_confirmed = others.any(|theirs| confirms(theirs, host.id(), epoch));
-    let is_answered = survey.answers.len() > 1;
-    (has_departed(&**host, &host.layout()) && (is_confirmed || is_answered && !can_remember))
+    (has_departed(&**host, &host.layout()) && is_confirmed)
         .then_some(())
         .ok_or_else(|| Failure::new(ErrorCode::Unavailable, "no member confirmed the departure; retrying"))
 }

@@ -17,7 +17,6 @@ use dynamo::{
     },
     operation::{ErrorCode, Failure},
     quorum::majority,
-    upgrade::Feature,
 };
 use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
 
@@ -63,8 +62,7 @@ pub async fn run(host: &impl Host) {
 /// nothing to hand over: this node may not know of the regions yet, and the first ones may be linked during the
 /// proposal.
 pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
-    let is_prepared = host.own_versions().prepared >= Feature::Fences.since();
-    if !is_prepared || old.electors == new.electors {
+    if old.electors == new.electors {
         return Ok(());
     }
     let has_lock_outs = || lock_out::may_be_missed(&**host, old);
@@ -93,7 +91,7 @@ pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> R
 pub(super) async fn seal_for_rejoins(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
     let pairs = old.members.iter().zip(&new.members);
     let mut rejoining = pairs.filter(|(old, new)| (old.state, new.state) == (Leaving, Active)).peekable();
-    if rejoining.peek().is_none() || host.own_versions().prepared < Feature::Custodians.since() {
+    if rejoining.peek().is_none() {
         return Ok(());
     }
     exchange_with_majority(host, old, "current", false).await?;

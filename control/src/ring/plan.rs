@@ -14,9 +14,8 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     staging::{Change, StagingError},
-    upgrade::ClusterVersion,
 };
-use reports::{tolerance, units, upgrade::STRONG_BUCKET_WARNING};
+use reports::{tolerance, units};
 use schema::convert::{LoadRange, PlanNode, PlanReport, StagedPlan};
 
 use super::{
@@ -115,10 +114,6 @@ async fn report(host: &impl Host, ring: &Arc<Ring>, survey: &MemberReports, plan
     let mut warnings = space.warnings(&plan);
     warnings.extend(tolerance::warnings(Some(old), layout));
     warnings.extend(self::warnings(old, survey, layout, &unreachable));
-    // Only a cluster that was founded by 0.1.0 can be at such a version.
-    if layout.has_strong_bucket() && !old.has_strong_bucket() && host.agreed_version() < ClusterVersion::SETTINGS {
-        warnings.push(STRONG_BUCKET_WARNING.to_owned());
-    }
     PlanReport {
         epoch: layout.epoch,
         hash: plan_hash(old, layout),

@@ -7,7 +7,6 @@ use crate::{
     bug::{Bug, assert_noticed},
     ident::NodeId,
     random::Random,
-    upgrade::ClusterVersion,
 };
 
 fn of(name: &str) -> UserChange {
@@ -33,7 +32,7 @@ fn read(bucket: &str) -> Vec<Right> {
 /// The clocks of nodes with higher numbers are far ahead.
 fn changed(table: &AccessTable, node: u8, change: UserChange) -> AccessTable {
     let mut table = table.clone();
-    table.track_causality(ClusterVersion::FENCES, 0, NodeId(node.into()));
+    table.track_causality(0, NodeId(node.into()));
     table.change_user(change, u64::from(node) << 30, NodeId(node.into())).unwrap();
     table
 }
@@ -120,9 +119,9 @@ fn operators_who_remove_each_other_stay_removed_until_a_new_one_is_added() {
 }
 
 #[test]
-fn an_operator_that_was_rescued_before_finalization_survives_it() {
+fn an_operator_that_was_rescued_in_an_older_table_survives_its_conversion() {
     let old = |mut table: AccessTable, node: u8, change| {
-        table.apply(change, ClusterVersion::SETTINGS, node.into(), NodeId(node.into())).unwrap();
+        table.change_user(change, node.into(), NodeId(node.into())).unwrap();
         table
     };
     let base = [operator("ann"), operator("bob"), of("carl")]

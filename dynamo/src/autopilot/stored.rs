@@ -24,7 +24,6 @@ use crate::{
     layout::{Layout, Member, NodeIndex},
     ring::Ring,
     settings::Settings,
-    upgrade::Feature,
 };
 
 /// Long enough for nodes that are started together to join in one plan.
@@ -77,11 +76,10 @@ impl Policy {
     /// The names of the policy's settings. The last one turns the autopilot on.
     pub const SETTINGS: [&str; 4] = [PAUSED, JOIN_DELAY, REMOVE_DEAD_AFTER, MIN_NODES];
 
-    /// Reads the policy, even if it is paused. `None` if the autopilot is off or the cluster version does not support
-    /// it.
+    /// Reads the policy, even if it is paused. `None` if the autopilot is off.
     pub fn of(settings: &Settings) -> Option<Self> {
         let number = |name| read(settings, name).and_then(|[number]| u64::try_from(number).ok());
-        (settings.version() >= Feature::Autopilot.since()).then_some(Self {
+        Some(Self {
             min_nodes: number(MIN_NODES)?.try_into().ok()?,
             join_delay_ms: number(JOIN_DELAY).unwrap_or(JOIN_DELAY_MS_DEFAULT),
             remove_dead_after_ms: number(REMOVE_DEAD_AFTER).filter(|ms| *ms > 0),

@@ -173,14 +173,12 @@ impl Cluster {
 }
 
 #[test]
-fn it_is_off_without_a_policy_or_the_cluster_version() {
+fn it_is_off_without_a_policy() {
     let mut cluster = Cluster::new(3);
     cluster.expect(&[(0, "idle")]);
     cluster.settings = Settings::default();
-    cluster.settings.raise(ClusterVersion::USERS);
-    cluster.set(POLICY.entries());
     cluster.expect(&[(0, "off")]);
-    cluster.settings.raise(ClusterVersion::SETTINGS);
+    cluster.set(POLICY.entries());
     assert_eq!(Policy::of(&cluster.settings), Some(POLICY));
     assert_eq!(cluster.settings.get("autopilot.min_nodes"), Some(&b"3"[..]));
     cluster.settings.set("autopilot.min_nodes", b"3 per zone", 0, id(0));

@@ -20,10 +20,6 @@ pub struct CoordinatorConfig {
     /// The seed of this worker's Paxos proposer IDs in strong buckets. It is random, and drawn anew for every worker at
     /// every process start.
     pub proposer: u64,
-    /// Whether the cluster version has `Feature::Stamps`: strong writes are identified by client timestamps.
-    pub has_stamps: bool,
-    /// Whether the cluster version has `Feature::Fences`: records can hold write fences, which reject late attempts.
-    pub has_fences: bool,
     pub custody: Custody,
     /// How many lanes (sequences of one client's writes) a strong key remembers to recognize retries; at most
     /// [`LANES_MAX`].
@@ -64,8 +60,6 @@ impl CoordinatorConfig {
             token_key,
             accepted_token_keys: Vec::new(),
             proposer: 0,
-            has_stamps: false,
-            has_fences: false,
             custody: Custody::OFF,
             lanes_max: LANES_MAX,
             update_bounds: Bounds::DEFAULT,

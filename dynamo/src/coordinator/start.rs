@@ -265,7 +265,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             ReadStage::begin(purpose, state, shared).map(Stage::Read)
         }
         Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
-            if let Some(undelete) = token::undelete_of(token::of(basis)).filter(|_| shared.config.has_fences) {
+            if let Some(undelete) = token::undelete_of(token::of(basis)) {
                 let mut write = state.write(content_of(value, hash, shared)?, MintBasis::Local, op_id, seen_clock);
                 (write.expires, write.fencing.undeletes) = (expiry(state.now_wall_ms, ttl_ms), Some(undelete));
                 let purpose = Purpose::Update { write: Box::new(write), needs_owner: true };
@@ -281,8 +281,8 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             ReadStage::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Read)
         }
         Action::Update { ref changes, is_retry, op_id, seen_clock, ttl_ms, .. } => {
-            let (has_notes, retention) = (shared.config.has_fences, shared.retention(state, op_id, is_retry));
-            let update = Some(Box::new(UpdateTerms { is_retry, has_notes, retention, ..UpdateTerms::default() }));
+            let retention = shared.retention(state, op_id, is_retry);
+            let update = Some(Box::new(UpdateTerms { is_retry, retention, ..UpdateTerms::default() }));
             let (content, expires) = (content_of(changes, None, shared)?, expiry(state.now_wall_ms, ttl_ms));
             let write = Write { expires, update, ..state.write(content, MintBasis::Local, op_id, seen_clock) };
             let update = decode_update(changes)?;
@@ -324,14 +324,14 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     }
     let is_pinned = state.attempt.is_retry() || state.minted.is_some();
     let lacks_history = state.lacks_guard || is_pinned;
-    write.fencing.may_mint_again = is_pinned && state.may_mint_again(shared);
+    write.fencing.may_mint_again = is_pinned && state.may_mint_again();
     write.fencing.minted = state.minted.map(|(dot, _)| dot);
     let may_catch_up = !lacks_history && !state.route.is_fallback();
     let awaits_peer = || {
         state.attempt.witness.is_some() || state.route.write_quorums(&state.consistency).is_ok_and(|it| it.need() > 1)
     };
     write.fencing.may_catch_up_later =
-        may_catch_up && state.may_mint_again(shared) && awaits_peer() && !bug::is_on(Bug::ReturnedOwnerTrustsItself);
+        may_catch_up && state.may_mint_again() && awaits_peer() && !bug::is_on(Bug::ReturnedOwnerTrustsItself);
     // A new sibling has no context that would bring the write fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
     let may_miss_conflict = write.fencing.condition.is_some()
@@ -367,15 +367,15 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
             (Mutation::Set(content_of(value, hash, shared)?, Expected::NoValue(waiter)), op_id, seen_clock, ttl_ms)
         }
         Action::Increment { increment, op_id, seen_clock, ttl_ms } => {
-            check_increment(op_id, shared)?;
+            check_increment(op_id)?;
             (Mutation::Add(increment), op_id, seen_clock, ttl_ms)
         }
         Action::Touch { op_id, seen_clock, ttl_ms } => (Mutation::Touch, op_id, seen_clock, ttl_ms),
         Action::Update { .. } => return Err(merges_nothing()),
         Action::Delete { basis: Basis::Beside, .. } => return Err(deletes_nothing()),
         Action::Delete { ref basis, op_id, seen_clock } => match token::expiry_of(token::of(basis)) {
-            Some(clock) if shared.config.has_fences => (Mutation::Strip(clock), op_id, seen_clock, 0),
-            _ => (Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?), op_id, seen_clock, 0),
+            Some(clock) => (Mutation::Strip(clock), op_id, seen_clock, 0),
+            None => (Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?), op_id, seen_clock, 0),
         },
     };
     let change = Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) };
@@ -383,11 +383,7 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
 }
 
 /// Only a lane remembers the sum for a retry.
-fn check_increment(op_id: OpId, shared: &Shared) -> Result<(), Failure> {
-    if !shared.config.has_stamps {
-        let message = "increments require cluster version 3 or later; nothing was done. Run `quorate upgrade finalize`";
-        return Err(Failure::new(ErrorCode::Unsupported, message));
-    }
+fn check_increment(op_id: OpId) -> Result<(), Failure> {
     if !op_id.is_stamped() {
         return Err(Failure::new(
             ErrorCode::InvalidRequest,

@@ -237,13 +237,11 @@ impl JoinedState {
     }
 
     /// Extends the state until `expires`, as a new version: a replica that has missed the touch may replace or drop the
-    /// old ones. With `names_origins`, it names them, so that their contexts stay valid.
-    pub fn touch(mut self, now: u64, expires: u64, names_origins: bool) -> Updated {
-        if names_origins {
-            self.origins.sort_unstable();
-            self.origins.dedup();
-            self.state.origins = self.origins;
-        }
+    /// old ones. It names them, so that their contexts stay valid.
+    pub fn touch(mut self, now: u64, expires: u64) -> Updated {
+        self.origins.sort_unstable();
+        self.origins.dedup();
+        self.state.origins = self.origins;
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
         let extended = |kept: u64| if kept == 0 { 0 } else { kept.max(expires) };
         let expires = self.expiry.map(Expiry::expires).map_or(EXPIRES_EMPTIED, extended);

@@ -67,7 +67,7 @@ pub struct Attempt {
     pub operation: OpId,
     /// Whether an earlier attempt may have been applied.
     pub is_retry: bool,
-    /// Whether all nodes can read the second format.
+    /// Whether it may use the second format. A change that every replica derives alike keeps the format of its state.
     pub has_notes: bool,
     /// Whether the replica is a fallback, and so may have read no owner.
     pub is_by_fallback: bool,

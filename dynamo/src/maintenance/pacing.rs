@@ -5,14 +5,11 @@
 use alloc::{sync::Arc, vec::Vec};
 use core::mem;
 
-use super::{RateLimiter, WORK_PER_SECOND_MIN};
+use super::RateLimiter;
 use crate::{
     round::{Cost, RoundAnswer, RoundRequest, RoundSize},
     tick::Tick,
 };
-
-/// The fixed rate of moves up to release 0.3.0.
-const LEGACY_WORK_PER_SECOND: u64 = 5 * WORK_PER_SECOND_MIN;
 
 /// Limits a peer's pause, which could otherwise stop a task for weeks.
 const PAUSE_MAX_MS: u64 = 60_000;
@@ -24,19 +21,13 @@ const URGENT_LEAD_MAX_MS: u64 = 250;
 /// How long a round counts toward the estimate of the current load.
 const RECENT_MS: u64 = 1_000;
 
-/// What a peer's reply says about its capacity.
+/// How many milliseconds a peer's reply asks a task to pause; may be 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backpressure {
-    /// Pause for this many milliseconds, which may be 0.
-    Pause(u64),
-    /// The peer runs release 0.3.0 or earlier, and cannot protect its clients.
-    Unknown,
-}
+pub struct Backpressure(pub u64);
 
 #[derive(Debug)]
 pub(super) struct Pacer {
     limiter: Arc<RateLimiter>,
-    legacy: RateLimiter,
     /// The round size with which new tasks start, and when that value expires.
     initial_size: (RoundSize, Tick),
     throttled_until: Tick,
@@ -54,28 +45,22 @@ struct Round {
     cost: Cost,
     is_answer_charged: Vec<bool>,
     resume_at: Tick,
-    has_legacy_peer: bool,
 }
 
 impl Backpressure {
-    /// As `pacedMs` in a reply's header. Earlier releases send 0 there.
+    /// As `pacedMs` in a reply's header, where 0 means that the field is unset.
     pub fn encode(self) -> u32 {
-        match self {
-            Self::Pause(pause_ms) => pause_ms.min(PAUSE_MAX_MS) as u32 + 1,
-            Self::Unknown => 0,
-        }
+        self.0.min(PAUSE_MAX_MS) as u32 + 1
     }
 
     pub fn decode(paced_ms: u32) -> Self {
-        u64::from(paced_ms).checked_sub(1).map_or(Self::Unknown, |pause_ms| Self::Pause(pause_ms.min(PAUSE_MAX_MS)))
+        Self(u64::from(paced_ms.saturating_sub(1)).min(PAUSE_MAX_MS))
     }
 }
 
 impl Pacer {
     pub(super) fn new(limiter: Arc<RateLimiter>) -> Self {
-        let legacy = RateLimiter::default();
-        legacy.set_work_limit(Some(LEGACY_WORK_PER_SECOND));
-        Self { limiter, legacy, initial_size: (RoundSize::MIN, Tick(0)), throttled_until: Tick(0) }
+        Self { limiter, initial_size: (RoundSize::MIN, Tick(0)), throttled_until: Tick(0) }
     }
 
     pub(super) fn start_task(&self, now: Tick, is_urgent: bool) -> TaskPace {
@@ -91,10 +76,9 @@ impl Pacer {
         if cost == Cost::default() {
             return (cost, now);
         }
-        let legacy_ms = if round.has_legacy_peer { self.legacy.charge(now, cost) } else { 0 };
         let pause_ms = self.limiter.charge_own(now, cost).max(round.resume_at.0.saturating_sub(now.0));
         let lead_ms = if task.is_urgent { (pause_ms * 3 / 4).min(URGENT_LEAD_MAX_MS) } else { 0 };
-        let resume_at = now.after((pause_ms - lead_ms).max(legacy_ms));
+        let resume_at = now.after(pause_ms - lead_ms);
         if resume_at > now {
             self.throttled_until = self.throttled_until.max(resume_at.after(RECENT_MS));
         }
@@ -118,10 +102,7 @@ impl TaskPace {
     }
 
     pub(super) fn apply(&mut self, now: Tick, backpressure: Backpressure) {
-        match backpressure {
-            Backpressure::Pause(pause_ms) => self.round.resume_at = self.round.resume_at.max(now.after(pause_ms)),
-            Backpressure::Unknown => self.round.has_legacy_peer = true,
-        }
+        self.round.resume_at = self.round.resume_at.max(now.after(backpressure.0));
     }
 }
 
@@ -157,15 +138,9 @@ mod tests {
 
     #[test]
     fn an_idle_receiver_yields_to_a_busy_source() {
-        assert_eq!(fetch(Backpressure::Pause(0).encode()).1, RoundSize::MAX);
-        assert_eq!(fetch(Backpressure::Pause(9).encode()), (6_400, RoundSize::MIN));
-        assert_eq!(Backpressure::decode(u32::MAX), Backpressure::Pause(PAUSE_MAX_MS));
-    }
-
-    #[test]
-    fn a_source_of_an_earlier_release_is_read_at_that_releases_rate() {
-        let (fetched, _) = fetch(0);
-        assert!((35_000..38_000).contains(&fetched), "{fetched}");
+        assert_eq!(fetch(Backpressure(0).encode()).1, RoundSize::MAX);
+        assert_eq!(fetch(Backpressure(9).encode()), (6_400, RoundSize::MIN));
+        assert_eq!(Backpressure::decode(u32::MAX), Backpressure(PAUSE_MAX_MS));
     }
 
     #[test]

@@ -11,8 +11,8 @@ use alloc::{
 use core::mem;
 
 use super::{
-    Answer, Ask, Clearances, Held, Horizon, Mark, Next, Notes, RegionAsk, Reply, Request, Rules, Scope, Step, Tally,
-    Task, Ticket,
+    Answer, Ask, Clearances, Held, Horizon, Next, Notes, RegionAsk, Reply, Request, Rules, Scope, Step, Tally, Task,
+    Ticket,
     clearances::Clearance,
     custody_term,
     participant::{NUMBER_MIN, Phase},
@@ -27,7 +27,6 @@ use crate::{
     region_role::RegionRole,
     ring::Ring,
     settings::Settings,
-    upgrade::Feature,
 };
 
 /// The first and the longest wait between two polls of a step. In a large ring, the longest is a millisecond per node.
@@ -74,8 +73,8 @@ pub struct Audit {
     role: RegionRole,
     is_barrier: bool,
     departures: Arc<Departures>,
-    /// The audit's number, higher than the marks of all nodes and clearances; `None` below cluster version 4.
-    number: Option<u64>,
+    /// The audit's number, higher than the marks of all nodes and clearances.
+    number: u64,
     custody: Custody,
     custody_term: Option<u64>,
     clearances: Clearances,
@@ -98,7 +97,6 @@ pub struct Audit {
     straggled_ms: u64,
     is_ring_stable: bool,
     clocks_ms: Vec<u64>,
-    marks: BTreeMap<NodeId, Mark>,
     notes: Notes,
     tally: Tally,
 }
@@ -122,13 +120,12 @@ impl Audit {
         plan: AuditPlan,
     ) -> Self {
         let clearances = Clearances::of(settings).unwrap_or_default();
-        let is_numbered = settings.version() >= Feature::Custodians.since();
         Self {
             role,
             is_barrier: false,
             pending: participants(ring.newest(), &departures).map(|(index, _)| index).collect(),
             departures: Arc::new(departures),
-            number: is_numbered.then_some(clearances.number.saturating_add(1).max(NUMBER_MIN)),
+            number: clearances.number.saturating_add(1).max(NUMBER_MIN),
             custody: Custody::of(settings),
             custody_term: custody_term(ring.newest(), settings, role),
             clearances,
@@ -144,7 +141,6 @@ impl Audit {
             straggled_ms: 0,
             is_ring_stable: true,
             clocks_ms: Vec::new(),
-            marks: BTreeMap::new(),
             notes: Notes::new(plan.salt),
             tally: Tally::default(),
             plan,
@@ -219,7 +215,7 @@ impl Audit {
     /// The table to store after the audit has ended, even early, unless the old one is as good.
     pub fn clearances(&self) -> Option<Clearances> {
         let is_fenced = !self.cleared.is_empty() && self.needs_clearing();
-        let (layout, stamp) = (self.ring.newest(), self.custody_term.zip(self.number).filter(|_| is_fenced)?);
+        let (layout, stamp) = (self.ring.newest(), (self.custody_term.filter(|_| is_fenced)?, self.number));
         let mut nodes = self.cleared.clone();
         for (node, held) in &self.absent {
             // Its lock-out lists what it still blocks, so it need not fill the table. Storing only those partitions would
@@ -270,7 +266,7 @@ impl Audit {
                 epoch: self.ring.epoch(),
                 region_term: self.role.term,
                 departures: Arc::clone(&self.departures),
-                rules: self.number.map(|_| Rules { custody_term: self.custody_term, has_ordered_notes }),
+                rules: Rules { custody_term: self.custody_term, has_ordered_notes },
             },
             (Some(seat), Some(step)) => Request::Start { ticket: seat.ticket, step: self.part(step.clone(), seat) },
             (Some(seat), None) => Request::Poll { ticket: seat.ticket },
@@ -282,7 +278,7 @@ impl Audit {
     fn part(&self, mut step: Step, seat: &NodeProgress) -> Step {
         if let Step::Sweep { blocked, .. } = &mut step {
             blocked.extend(seat.partitions.iter().filter(|at| self.blocked.contains(at)));
-        } else if let (Step::Release { notes }, Some(_)) = (&mut step, self.number) {
+        } else if let Step::Release { notes } = &mut step {
             *notes = Arc::new(notes.only(&seat.partitions, self.ring.newest().partition_bits));
         }
         step
@@ -296,18 +292,17 @@ impl Audit {
                 self.opened.insert(self.id(node));
                 self.clocks_ms.push(wall_ms);
                 self.is_ring_stable &= is_stable;
-                self.number = self.number.max(mark.map(|mark| mark.saturating_add(1)));
+                self.number = self.number.max(mark.saturating_add(1));
             }
             (_, Reply::Working) if self.straggled_ms < STRAGGLER_MS => self.pending.push(node),
             (_, Reply::Working) => return Err(unavailable("the node has not finished a step of the audit in time")),
             (Phase::Sweep | Phase::Release, Reply::Counted(tally)) => self.tally.add(&tally),
-            (Phase::Begin, Reply::Begun) => {}
-            (Phase::Drain, Reply::Drained(mark)) => drop(self.marks.insert(self.id(node), mark)),
+            (Phase::Begin, Reply::Begun) | (Phase::Drain, Reply::Drained(_)) => {}
             (Phase::Fence, Reply::Fenced(notes)) => {
                 self.notes.join(&notes);
-                if let Some((number, _)) = self.number.zip(self.custody_term) {
+                if self.custody_term.is_some() {
                     let strays = notes.touched(self.ring.newest().partition_bits);
-                    self.cleared.insert(node, Clearance { number, epoch: self.ring.epoch(), strays });
+                    self.cleared.insert(node, Clearance { number: self.number, epoch: self.ring.epoch(), strays });
                 }
             }
             (_, other) => return Err(Answer::Reply(other).into_failure()),
@@ -393,22 +388,20 @@ impl Audit {
             (_, phase) => phase,
         };
         let salt = self.plan.salt;
-        Some(match (self.phase, self.number) {
-            (Phase::Open | Phase::Sweep, _) => {
+        Some(match self.phase {
+            Phase::Open | Phase::Sweep => {
                 let horizon = Horizon::agreed(self.clocks_ms.clone(), self.plan.grace_ms);
                 Step::Sweep { scope: self.plan.scope.clone(), horizon, salt, blocked: BTreeSet::new() }
             }
-            (Phase::Begin, _) => Step::Begin { salt },
-            (Phase::Drain, None) => Step::Drain,
-            (Phase::Drain, Some(number)) => Step::DrainTo { number },
-            (Phase::Fence, None) => Step::Fence { marks: Arc::new(self.marks.clone()) },
-            (Phase::Fence, Some(_)) => {
+            Phase::Begin => Step::Begin { salt },
+            Phase::Drain => Step::DrainTo { number: self.number },
+            Phase::Fence => {
                 let number = |node| self.clearance(node).number;
                 let nodes = participants(self.ring.newest(), &self.departures).map(|(node, _)| node);
                 let absent = nodes.filter(|node| !self.present.contains_key(node));
                 Step::FenceExcept { absent: Arc::new(absent.map(|node| (node, number(node))).collect()) }
             }
-            (Phase::Release, _) => Step::Release { notes: Arc::new(self.notes.clone()) },
+            Phase::Release => Step::Release { notes: Arc::new(self.notes.clone()) },
         })
     }
 }
@@ -438,7 +431,7 @@ impl Task for Audit {
         }
         if !self.tolerates_failures() {
             // Every node was asked, so lock-outs can proceed although the audit can't.
-            if self.phase == Phase::Open && self.number.is_some() {
+            if self.phase == Phase::Open {
                 self.block();
             }
             return self.give_up();

@@ -26,7 +26,7 @@ pub const MESSAGE_BYTES_MAX: usize = 64 + ((2 << KEY_BITS) + (1 << PARTITION_BIT
 /// A word of a bitmap, with its index.
 const WORD_BYTES: usize = 4 + 8;
 
-/// The tag of a tally with pins or demotions, which exist only from cluster version 4 on.
+/// The tag of a tally with pins or demotions.
 const COUNTED_EXTENDED: u8 = 8;
 
 impl Request {
@@ -35,15 +35,9 @@ impl Request {
         match self {
             Self::Clock => writer.u8(0),
             Self::Open { epoch, region_term, departures, rules } => {
-                match (rules, region_term) {
-                    (None, 0) => writer.tagged(1, &[*epoch]),
-                    (None, term) => writer.tagged(6, &[*term, *epoch]),
-                    (Some(rules), term) => {
-                        writer.tagged(8, &[*term, *epoch]);
-                        writer.tagged(rules.custody_term.is_some().into(), rules.custody_term.as_slice());
-                        writer.u8(rules.has_ordered_notes.into());
-                    }
-                }
+                writer.tagged(8, &[*region_term, *epoch]);
+                writer.tagged(rules.custody_term.is_some().into(), rules.custody_term.as_slice());
+                writer.u8(rules.has_ordered_notes.into());
                 let departures = departures.encode();
                 writer.count(departures.len());
                 writer.bytes(&departures);
@@ -74,9 +68,11 @@ impl Request {
         let mut reader = Reader(bytes);
         let request = match reader.u8()? {
             0 => Self::Clock,
-            tag @ (1 | 6 | 8) => {
-                let (region_term, epoch) = (if tag == 1 { 0 } else { reader.word()? }, reader.word()?);
-                let (rules, length) = ((tag == 8).then(|| reader.rules()).transpose()?, reader.count(1)?);
+            8 => {
+                let region_term = reader.word()?;
+                let epoch = reader.word()?;
+                let rules = reader.rules()?;
+                let length = reader.count(1)?;
                 Self::Open { epoch, region_term, departures: Arc::new(Departures::decode(reader.take(length)?)), rules }
             }
             2 => Self::Start { ticket: reader.ticket()?, step: reader.step()? },
@@ -96,8 +92,8 @@ impl Reply {
         match self {
             Self::Clock(wall_ms) => writer.tagged(0, &[*wall_ms]),
             Self::Opened { ticket, wall_ms, is_stable, mark } => {
-                writer.tagged(if mark.is_some() { 9 } else { 1 }, &[ticket.process, ticket.number, *wall_ms]);
-                writer.tagged((*is_stable).into(), mark.as_slice());
+                writer.tagged(9, &[ticket.process, ticket.number, *wall_ms]);
+                writer.tagged((*is_stable).into(), &[*mark]);
             }
             Self::Working => writer.u8(2),
             Self::Counted(Tally {
@@ -139,11 +135,11 @@ impl Reply {
         let mut reader = Reader(bytes);
         let reply = match reader.u8()? {
             0 => Self::Clock(reader.word()?),
-            tag @ (1 | 9) => Self::Opened {
+            9 => Self::Opened {
                 ticket: reader.ticket()?,
                 wall_ms: reader.word()?,
                 is_stable: reader.flag()?,
-                mark: (tag == 9).then(|| reader.word()).transpose()?,
+                mark: reader.word()?,
             },
             2 => Self::Working,
             tag @ (3 | COUNTED_EXTENDED) => Self::Counted(Tally {
@@ -208,15 +204,6 @@ impl Writer {
                 }
             }
             Step::Begin { salt } => self.tagged(1, &[*salt]),
-            Step::Drain => self.u8(2),
-            Step::Fence { marks } => {
-                self.u8(3);
-                self.count(marks.len());
-                for (node, mark) in marks.iter() {
-                    self.node(*node);
-                    self.words(&[mark.process, mark.count]);
-                }
-            }
             Step::Release { notes } => self.notes(4, notes),
             Step::DrainTo { number } => self.tagged(6, &[*number]),
             Step::FenceExcept { absent } => {
@@ -301,11 +288,6 @@ impl Reader<'_> {
                 Step::Sweep { scope, horizon, salt, blocked }
             }
             1 => Step::Begin { salt: self.word()? },
-            2 => Step::Drain,
-            3 => {
-                let marks = (0..self.count(32)?).map(|_| Ok((self.node()?, self.mark()?)));
-                Step::Fence { marks: Arc::new(marks.collect::<Result<_, DecodeError>>()?) }
-            }
             4 => Step::Release { notes: Arc::new(self.notes()?) },
             6 => Step::DrainTo { number: self.word()? },
             7 => {

@@ -103,9 +103,9 @@ struct Run {
     swept: Swept,
     notes: Notes,
     rules: Option<Rules>,
-    /// In a numbered audit: the leader's departures, the number, and the nodes that were absent at the audit fence.
+    /// The leader's departures, the number, and the nodes that were absent at the audit fence.
     departures: Arc<Departures>,
-    number: Option<u64>,
+    number: u64,
     absent: Arc<BTreeMap<NodeIndex, u64>>,
 }
 
@@ -177,25 +177,21 @@ impl Participant {
         epoch: u64,
         region_term: u64,
         departures: Arc<Departures>,
-        rules: Option<Rules>,
+        rules: Rules,
         node: &NodeState<'_>,
     ) -> Result<Reply, Failure> {
         if region_term != self.role.term || self.role.is_changing {
             return Err(unavailable("the regions are changing"));
         }
         check_epoch(epoch, node.layout)?;
-        let is_agreed = match rules {
-            Some(rules) => rules.custody_term.is_none() || rules.custody_term == self.custody_term,
-            None => self.mark.count < NUMBER_MIN,
-        };
-        if !is_agreed {
+        if rules.custody_term.is_some() && rules.custody_term != self.custody_term {
             return Err(unavailable("the node and the audit's leader have different cluster settings"));
         }
         self.tickets += 1;
         let ticket = Ticket { process: self.mark.process, number: self.tickets };
         let is_stable = node.rows.iter().all(|row| !is_unsettled(row, node));
-        self.run = Some(Run { rules, departures, ..Run::new(ticket, epoch, Phase::Open) });
-        Ok(Reply::Opened { ticket, wall_ms: node.wall_ms, is_stable, mark: rules.map(|_| self.mark.count) })
+        self.run = Some(Run { rules: Some(rules), departures, ..Run::new(ticket, epoch, Phase::Open) });
+        Ok(Reply::Opened { ticket, wall_ms: node.wall_ms, is_stable, mark: self.mark.count })
     }
 
     /// Starts the step of a [`super::Request::Start`].
@@ -218,13 +214,7 @@ impl Participant {
                 run.notes = former_partitions(node, salt)?;
                 run.note_hints()
             }
-            Step::Drain => run.drain(None),
-            Step::DrainTo { number } => run.drain(Some(number)),
-            Step::Fence { marks } => run.raise_audit_fence(
-                marks.iter().map(|(id, mark)| (*id, (*mark, 0))).collect(),
-                &mut self.audit_fence,
-                node,
-            )?,
+            Step::DrainTo { number } => run.drain(number),
             Step::FenceExcept { absent } => {
                 let previous = self.audit_fence.as_ref();
                 let lowest = participants(node.layout, &run.departures).map(|(index, id)| {
@@ -254,7 +244,7 @@ impl Participant {
         let Some(run) = self.run.as_mut().filter(|run| run.ticket == ticket) else { return };
         run.status = result.and_then(|result| match (run.phase, result) {
             (Phase::Drain, _) | (_, JobResult::Drained) => {
-                self.mark.count = run.number.unwrap_or(self.mark.count + 1);
+                self.mark.count = run.number;
                 Ok(Reply::Drained(self.mark))
             }
             (_, JobResult::Released(tally)) => Ok(Reply::Counted(tally)),
@@ -286,7 +276,7 @@ impl Run {
             notes: Notes::default(),
             rules: None,
             departures: Arc::default(),
-            number: None,
+            number: 0,
             absent: Arc::default(),
         }
     }
@@ -300,7 +290,7 @@ impl Run {
         Job::NoteHints(if is_ordered { Notes::ordered(self.notes.salt) } else { Notes::new(self.notes.salt) })
     }
 
-    fn drain(&mut self, number: Option<u64>) -> Job {
+    fn drain(&mut self, number: u64) -> Job {
         self.number = number;
         match bug::is_on(Bug::AuditWithoutDrain) {
             true => Job::Release(Release::new(Swept::default(), Arc::default())),
@@ -327,8 +317,8 @@ impl Phase {
         match step {
             Step::Sweep { .. } => Self::Sweep,
             Step::Begin { .. } => Self::Begin,
-            Step::Drain | Step::DrainTo { .. } => Self::Drain,
-            Step::Fence { .. } | Step::FenceExcept { .. } => Self::Fence,
+            Step::DrainTo { .. } => Self::Drain,
+            Step::FenceExcept { .. } => Self::Fence,
             Step::Release { .. } => Self::Release,
         }
     }

@@ -1,7 +1,7 @@
 //! The cluster settings for automatic tombstone garbage collection (reaping), and the intervals and grace periods
 //! derived from them.
 
-use crate::{settings::Settings, upgrade::Feature};
+use crate::settings::Settings;
 
 /// How long a record stays after it was deleted or has expired. Values are milliseconds in decimal, or `off`.
 pub const SETTING_AFTER: &str = "reap.after";
@@ -47,11 +47,11 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// `None` if automatic reaping is off, or the cluster version does not support it.
+    /// `None` if automatic reaping is off.
     pub fn of(settings: &Settings) -> Option<Self> {
         let after_ms = Self::duration_ms(settings, SETTING_AFTER, AFTER_MS_DEFAULT)?;
         let lock_out_after_ms = Self::duration_ms(settings, SETTING_LOCK_OUT_AFTER, LOCK_OUT_AFTER_MS_DEFAULT);
-        (settings.version() >= Feature::Reaping.since()).then_some(Self { after_ms, lock_out_after_ms })
+        Some(Self { after_ms, lock_out_after_ms })
     }
 
     /// The value of a setting; `None` for `off`, and for a value that only a later release understands.

@@ -9,14 +9,13 @@ use alloc::{collections::VecDeque, vec, vec::Vec};
 use core::mem;
 
 use super::{
-    Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Purpose, RegionAsk, Reply, Request, Scope, Tally, Task,
+    Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Purpose, Reply, Request, Scope, Tally, Task,
     participants, unavailable,
 };
 use crate::{
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::Failure,
-    region_role::RegionRole,
 };
 
 /// The number of nodes asked for the time, including this one: enough that some respond even if a zone is down.
@@ -34,9 +33,6 @@ pub struct Strip {
     after: Option<StoreKey>,
     /// The records that are being stripped.
     page: Vec<Candidate>,
-    /// Whether other regions must agree, and whether they are being asked about the page.
-    is_linked: bool,
-    is_asking: bool,
     tally: Tally,
 }
 
@@ -56,16 +52,8 @@ impl Strip {
             views: node.rows.iter().filter(|row| !row.is_moved).map(|row| row.view).collect(),
             after: None,
             page: Vec::new(),
-            is_linked: false,
-            is_asking: false,
             tally: Tally::default(),
         }
-    }
-
-    /// Asks the other regions about each value, as nodes do before cluster version 4.
-    #[must_use]
-    pub fn in_region(self, role: RegionRole) -> Self {
-        Self { is_linked: role.is_linked, ..self }
     }
 
     /// The time that the nodes have agreed on, once they have.
@@ -89,10 +77,8 @@ impl Strip {
     /// Handles the response to a scan or a write, and returns the next write.
     fn take(&mut self, answer: Answer, clock: u64) -> Result<Option<Ask>, Failure> {
         if let Answer::Page { candidates, next } = answer {
-            (self.page, self.after, self.is_asking) = (candidates, next, self.is_linked);
-        } else if mem::take(&mut self.is_asking) {
-            let mut verdicts = answer.into_records(self.page.len())?.into_iter();
-            self.page.retain(|_| verdicts.next() == Some(true));
+            self.page = candidates;
+            self.after = next;
         } else {
             let page = mem::take(&mut self.page);
             for (record, _) in page.iter().zip(answer.into_records(page.len())?).filter(|(_, is_done)| *is_done) {
@@ -102,10 +88,7 @@ impl Strip {
         }
         if let Some(&view) = self.views.front().filter(|_| !self.page.is_empty()) {
             let store_keys = self.page.iter().map(|record| record.store_key).collect();
-            return Ok(Some(match self.is_asking {
-                true => Ask::Regions(RegionAsk::Expired { clock, store_keys }),
-                false => Ask::Strip { view, clock, store_keys },
-            }));
+            return Ok(Some(Ask::Strip { view, clock, store_keys }));
         }
         if self.after.is_none() {
             self.views.pop_front();

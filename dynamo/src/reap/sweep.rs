@@ -144,7 +144,7 @@ impl Sweep {
         Self { listed_max: listed_max.min(LISTED_MAX), ..self }
     }
 
-    /// Includes hidden records and demotions, which owners support from cluster version 4 on.
+    /// Includes hidden records and demotions.
     #[must_use]
     pub fn with_rules(self, rules: Option<Arc<Layout>>) -> Self {
         Self { filter: Filter { rules, ..self.filter }, ..self }

@@ -5,11 +5,11 @@ mod codec;
 mod ring;
 mod space;
 
-use alloc::{collections::BTreeMap, string::ToString, sync::Arc, vec, vec::Vec};
+use alloc::{string::ToString, sync::Arc, vec, vec::Vec};
 
 use super::{
     AFTER_MS_DEFAULT, Answer, AuditPlan, Candidate, Demotion, Filter, Horizon, JobResult, LOCK_OUT_AFTER_MS_DEFAULT,
-    Mark, Next, Notes, PAGE_RECORDS_MAX, Participant, Policy, Purpose, Reply, Request, SETTING_AFTER,
+    Mark, Next, Notes, PAGE_RECORDS_MAX, Participant, Policy, Purpose, Reply, Request, Rules, SETTING_AFTER,
     SETTING_LOCK_OUT_AFTER, Scope, Step, Strip, Sweep, Swept, Tally, Task, Ticket, admits_sender, leader, participants,
 };
 use crate::{
@@ -19,7 +19,6 @@ use crate::{
     layout::{Layout, MemberState, NodeIndex},
     peer::PartitionStatus,
     settings::Settings,
-    upgrade::ClusterVersion,
 };
 use ring::{GRACE_MS, NOW_MS, Ring, expiring, key, plan, tombstone};
 
@@ -33,7 +32,8 @@ fn ring_with_tombstones(count: u32) -> Ring {
 }
 
 fn open(ring: &mut Ring, node: usize) -> Ticket {
-    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Arc::default(), rules: None }) {
+    let rules = Rules { custody_term: None, has_ordered_notes: true };
+    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Arc::default(), rules }) {
         Ok(Reply::Opened { ticket, .. }) => ticket,
         other => panic!("not opened: {other:?}"),
     }
@@ -67,15 +67,15 @@ fn an_audit_removes_what_has_been_dead_for_the_grace_period_from_every_owner() {
 }
 
 #[test]
-fn the_requests_to_all_nodes_share_one_copy_of_the_marks_and_notes() {
+fn the_requests_to_all_nodes_share_one_list_of_the_absent_ones() {
     let (mut ring, mut references) = (ring_with_tombstones(1), Vec::new());
-    let audit = ring.audit_with(plan(), |_, step| match step {
-        Step::Fence { marks } => references.push(Arc::strong_count(marks)),
-        Step::Release { notes } => references.push(Arc::strong_count(notes)),
-        _ => {}
+    let audit = ring.audit_with(plan(), |_, step| {
+        if let Step::FenceExcept { absent } = step {
+            references.push(Arc::strong_count(absent));
+        }
     });
     assert_eq!(audit.unwrap().removed, 1);
-    assert_eq!(references, [ring.nodes.len(); 2]);
+    assert_eq!(references, [ring.nodes.len()]);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_hint_that_exists_at_only_one_step_is_noted() {
         let mut ring = ring_with_tombstones(1);
         let tally = ring.audit_with(plan(), |ring, step| {
             let has_hint =
-                if is_early { matches!(step, Step::Begin { .. }) } else { matches!(step, Step::Fence { .. }) };
+                if is_early { matches!(step, Step::Begin { .. }) } else { matches!(step, Step::FenceExcept { .. }) };
             ring.nodes[3].hints = has_hint.then(|| key(0)).into_iter().collect();
         });
         assert_eq!((tally.unwrap().noted, ring.copies(0)), (1, 3));
@@ -188,12 +188,11 @@ fn steps_that_are_out_of_order_repeated_or_late_are_refused() {
     let mut ring = ring_with_tombstones(1);
     let first = ring.owners(0)[0];
     let (old, ticket) = (open(&mut ring, first), open(&mut ring, first));
-    let marks: BTreeMap<NodeId, Mark> = (1..=4).map(|id| (NodeId(id), Mark::default())).collect();
     let steps = [
         sweep(),
         Step::Begin { salt: 0 },
-        Step::Drain,
-        Step::Fence { marks: marks.into() },
+        Step::DrainTo { number: 1 },
+        Step::FenceExcept { absent: Arc::default() },
         Step::Release { notes: Notes::new(0).into() },
     ];
     for next in &steps {
@@ -224,15 +223,12 @@ fn a_step_waits_for_its_job_and_a_late_result_counts_for_no_other_audit() {
     participant.start(ticket, Step::Begin { salt: 0 }, &state).unwrap();
     participant.finish(ticket, Ok(JobResult::Noted(Notes::new(0))), state.layout);
 
-    participant.start(ticket, Step::Drain, &state).unwrap();
+    participant.start(ticket, Step::DrainTo { number: 1 }, &state).unwrap();
     assert_eq!(participant.mark().count, 0, "running work keeps the old mark");
     participant.finish(ticket, Ok(JobResult::Drained), state.layout);
     assert_eq!(participant.poll(ticket), Ok(Reply::Drained(Mark { process: 1, count: 1 })));
 
-    let fence =
-        |nodes: u128| Step::Fence { marks: Arc::new((1..=nodes).map(|id| (NodeId(id), Mark::default())).collect()) };
-    assert!(participant.start(ticket, fence(3), &state).is_err(), "a node is missing");
-    participant.start(ticket, fence(4), &state).unwrap();
+    participant.start(ticket, Step::FenceExcept { absent: Arc::default() }, &state).unwrap();
     participant.finish(ticket, Ok(JobResult::Noted(Notes::new(0))), &Layout { epoch: 2, ..state.layout.clone() });
     assert!(participant.poll(ticket).is_err(), "the ring changed during the job");
 }
@@ -248,7 +244,7 @@ fn the_fence_refuses_what_was_sent_before_the_drain() {
     let receiver = &ring.nodes[0].participant;
     assert!(!receiver.admits(NodeId(2), before, 1) && !receiver.admits(NodeId(2), before, 2));
     assert!(receiver.admits(NodeId(2), after, 1));
-    assert!(receiver.admits(NodeId(2), Mark { process: 2, count: 0 }, 1), "the sender has restarted");
+    assert!(receiver.admits(NodeId(2), Mark { process: 2, ..after }, 1), "the sender has restarted");
     assert!(!receiver.admits(NodeId(2), Mark { process: 0, count: 9 }, 1), "an earlier process");
     assert!(!receiver.admits(NodeId(9), after, 1), "the audit did not wait for this node");
     assert!(receiver.admits(NodeId(9), Mark::default(), 2), "it has joined since");
@@ -391,10 +387,8 @@ fn another_salt_keeps_other_keys_needlessly() {
 }
 
 #[test]
-fn the_policy_follows_the_settings_once_the_cluster_is_finalized() {
+fn the_policy_follows_the_settings() {
     let mut settings = Settings::default();
-    assert_eq!(Policy::of(&settings), None);
-    settings.raise(ClusterVersion::SETTINGS);
     let default = Policy { after_ms: AFTER_MS_DEFAULT, lock_out_after_ms: Some(LOCK_OUT_AFTER_MS_DEFAULT) };
     assert_eq!(Policy::of(&settings), Some(default));
     settings.set(SETTING_LOCK_OUT_AFTER, b"off", 1, NodeId(1));

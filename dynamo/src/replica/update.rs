@@ -125,7 +125,7 @@ pub(super) fn mint(
     let bounds = terms.retention.bounds;
     let dot = minter.actors.mint(minter.partition);
     let Updated { content, expires, kept, retained } = if terms.is_touch {
-        let mut touched = joined.touch(now, write.expires, terms.has_notes);
+        let mut touched = joined.touch(now, write.expires);
         object.touch(now, write.expires);
         let is_plain = |version: &mut Version| version.content.bytes().and_then(State::decode).is_none();
         // Values that lost to a loaded state would win over the new version.
@@ -135,13 +135,13 @@ pub(super) fn mint(
         touched
     } else {
         let inner = minter.next_inner(dot, &joined.state);
-        let UpdateTerms { is_retry, has_notes, retention, .. } = terms;
+        let UpdateTerms { is_retry, retention, .. } = terms;
         let attempt = Attempt {
             dot: inner,
             birth: inner.seq,
             operation: write.op_id,
             is_retry,
-            has_notes,
+            has_notes: true,
             is_by_fallback: minter.writer.is_none(),
             clock,
             now,

@@ -6,10 +6,7 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use core::time::Duration;
 
 use super::Ring;
-use crate::{
-    layout::{Layout, MemberState, NodeIndex},
-    upgrade::ClusterVersion,
-};
+use crate::layout::{Layout, MemberState, NodeIndex};
 
 /// The maximum number of nodes in a small ring. Even with 64 workers, a full mesh then takes under a quarter of the
 /// default connection limit.
@@ -73,12 +70,6 @@ pub fn ping_interval(nodes: usize) -> Duration {
 /// How many members are called concurrently for a request to all of them.
 pub fn fan_out(nodes: usize) -> usize {
     nodes.div_ceil(WAVES_MAX).max(FAN_OUT_MIN)
-}
-
-/// Whether changes to users are passed on through [`successors`] instead of being sent to every node. Older releases
-/// don't pass them on, and may be members until the upgrade is finalized.
-pub fn relays_users(layout: &Layout, prepared: ClusterVersion) -> bool {
-    is_large(layout) && prepared >= ClusterVersion::SETTINGS
 }
 
 /// The nodes to which `me` relays updates: the 1st, 2nd, 4th, 8th and so on after it among `others`, which is sorted.

@@ -11,8 +11,8 @@ use crate::{
     settings::Settings,
 };
 
-const OLD: ClusterVersion = ClusterVersion::USERS;
-const NEW: ClusterVersion = ClusterVersion::SETTINGS;
+const OLD: ClusterVersion = ClusterVersion::OLDEST;
+const NEW: ClusterVersion = ClusterVersion::NEWEST;
 
 /// The first nodes are members; the others wait to join.
 const MEMBERS: usize = 3;
@@ -39,10 +39,7 @@ struct World {
 
 impl Node {
     fn versions(&self) -> Option<NodeVersions> {
-        match self.program? {
-            OLD => Some(NodeVersions::unreported(OLD)),
-            supported => Some(NodeVersions { supported, prepared: self.prepared, cluster: self.settings.version() }),
-        }
+        Some(NodeVersions { supported: self.program?, prepared: self.prepared, cluster: self.settings.version() })
     }
 
     fn start(&mut self, program: ClusterVersion) {
@@ -53,8 +50,9 @@ impl Node {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let (settings, heard) = (Settings::default(), BTreeMap::new());
-        let node = Node { program: Some(OLD), prepared: OLD, settings, data: OLD, heard };
+        let mut settings = Settings::default();
+        settings.raise(OLD);
+        let node = Node { program: Some(OLD), prepared: OLD, settings, data: OLD, heard: BTreeMap::new() };
         Self { random: Random::new(seed), nodes: vec![node; NODES], has_crashes: true, is_finalizing: false }
     }
 
@@ -66,7 +64,7 @@ impl World {
             1 => self.nodes[at].start(OLD),
             2..=4 => self.nodes[at].start(NEW),
             5 => self.finalize(),
-            6 if self.nodes[at].program == Some(NEW) => {
+            6 if self.nodes[at].program.is_some() => {
                 let (name, wall_ms) = (format!("entry {other}"), 1_800_000_000_000 + self.random.below(1_000));
                 self.nodes[at].settings.set(&name, &self.random.bytes(1), wall_ms, NodeId(at as u128));
             }
@@ -103,17 +101,12 @@ impl World {
             self.nodes[from].program = None;
             return false;
         }
-        if ours.supported == OLD {
-            return true;
-        }
         if !ours.required_of(from < MEMBERS).admits(theirs.supported) {
             return false;
         }
         self.nodes[to].heard.insert(from, theirs);
         let mut merged = self.nodes[to].settings.clone();
-        if theirs.supported == NEW {
-            merged.join(&self.nodes[from].settings);
-        }
+        merged.join(&self.nodes[from].settings);
         let heard = |member| if member == to { Some(ours) } else { self.nodes[to].heard.get(&member).copied() };
         merged.raise(agreed((0..MEMBERS).map(heard)));
         let needed = merged.version().max(theirs.required_of(to < MEMBERS));
@@ -183,7 +176,7 @@ fn no_schedule_breaks_an_upgrade_and_every_mistake_is_noticed() {
 
 fn node(supported: u16, prepared: u16) -> Option<NodeVersions> {
     let [supported, prepared] = [supported, prepared].map(ClusterVersion);
-    Some(NodeVersions { supported, prepared, cluster: ClusterVersion::FIRST })
+    Some(NodeVersions { supported, prepared, cluster: ClusterVersion::UNSET })
 }
 
 #[test]

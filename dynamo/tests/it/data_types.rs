@@ -23,7 +23,7 @@ fn content(bytes: Bytes) -> Content {
 
 /// An update at `wall_ms` that sets the expiry to `until_ms`; without a change, a touch.
 fn update(address: &Address, change: Option<Change>, wall_ms: u64, until_ms: u64) -> WriteOperation {
-    let update = Some(Box::new(UpdateTerms { is_touch: change.is_none(), has_notes: true, ..UpdateTerms::default() }));
+    let update = Some(Box::new(UpdateTerms { is_touch: change.is_none(), ..UpdateTerms::default() }));
     let bytes = Update { kind: Kind::Counter, changes: change.into_iter().collect() }.encode();
     mint(address, Write { update, wall_ms, expires: clock_of(until_ms), ..write(content(bytes), MintBasis::Local) })
 }
@@ -148,7 +148,7 @@ fn a_retry_counts_once_although_many_clients_take_the_state_past_its_size_limit(
     let (address, mut a, mut b) = key_and_two_nodes();
     a.replica = Replica::new(Nonce([7; 32]), Limits::new(6_000));
     let attempt = |client, is_retry| {
-        let update = Some(Box::new(UpdateTerms { is_retry, has_notes: true, ..UpdateTerms::default() }));
+        let update = Some(Box::new(UpdateTerms { is_retry, ..UpdateTerms::default() }));
         let bytes = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();
         mint(&address, Write { update, op_id: OpId { client, sequence: 2 }, ..write(content(bytes), MintBasis::Local) })
     };

@@ -13,21 +13,12 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     ring::{Ring, topology},
     staging::{Change, StagedChanges},
-    upgrade::ClusterVersion,
     version::register::Ballot,
 };
 
 fn layout(old: Option<&Layout>, nodes: u16) -> Layout {
     let member = |number| Member { zone: format!("z{}", number % 3), ..Member::numbered(number) };
     plan(old, &Desired::of((0..nodes).map(member).collect())).unwrap().layout
-}
-
-#[test]
-fn users_are_relayed_only_in_a_large_ring_without_older_releases() {
-    let (small, large) = (layout(None, 16), layout(None, 17));
-    assert!(topology::relays_users(&large, ClusterVersion::SETTINGS));
-    assert!(!topology::relays_users(&large, ClusterVersion::USERS));
-    assert!(!topology::relays_users(&small, ClusterVersion::SETTINGS));
 }
 
 #[test]

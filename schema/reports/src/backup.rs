@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dynamo::{ident::NodeId, operation::value_hash, settings::Settings, upgrade::Feature};
+use dynamo::{ident::NodeId, operation::value_hash, settings::Settings};
 use serde::{Deserialize, Serialize};
 
 /// The cluster setting that lists the latest backups, as JSON.
@@ -223,20 +223,19 @@ pub fn drop_hash(bucket: &str) -> u64 {
     value_hash(bucket.as_bytes()) as u64
 }
 
-/// The time of each bucket's last drop; `None` at cluster versions that do not record drops.
-pub fn drops(settings: &Settings) -> Option<BTreeMap<u64, u64>> {
+/// The time of each bucket's last drop.
+pub fn drops(settings: &Settings) -> BTreeMap<u64, u64> {
     let mut latest = BTreeMap::new();
     for [hash, time] in settings.under(DROPS).flat_map(|(_, list)| decode_drops(list)) {
         latest.entry(hash).and_modify(|known| *known = time.max(*known)).or_insert(time);
     }
-    (settings.version() >= Feature::StorageOptions.since()).then_some(latest)
+    latest
 }
 
 /// Records a drop as later than all known ones, so that a backup needs only the latest time to determine which drops
 /// followed it.
 pub fn record_drop(settings: &mut Settings, bucket: &str, wall_ms: u64, node: NodeId) {
-    let Some(drops) = drops(settings) else { return };
-    let time = drops.values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max);
+    let time = drops(settings).values().map(|time| time.saturating_add(1)).fold(wall_ms, u64::max);
     let (own, owners) = (format!("{:x}", node.0), Vec::from_iter(settings.under(DROPS).map(|(owner, _)| owner)));
     let shares = owners.len() >= DROP_LISTS_MAX && !owners.contains(&own.as_str());
     let owner = if shares { owners[node.0 as usize % owners.len()] } else { own.as_str() };
@@ -255,19 +254,15 @@ fn decode_drops(list: &[u8]) -> impl Iterator<Item = [u64; 2]> {
     list.as_chunks::<8>().0.as_chunks::<2>().0.iter().map(|pair| pair.map(u64::from_be_bytes))
 }
 
-/// [`Settings::shared`] with the [`drops`] and [`lineages`]. Regions must agree on the result, and earlier releases
-/// would drop them, so a region announces its own only once it is upgraded.
+/// [`Settings::shared`] with the [`drops`] and [`lineages`]. Regions must agree on the result.
 pub fn shared_settings(settings: &Settings) -> Settings {
-    let (mut shared, is_upgraded) = (settings.shared(), settings.version() >= Feature::StorageOptions.since());
+    let mut shared = settings.shared();
     for (node, list) in settings.under(DROPS) {
         let latest = decode_drops(list).next().map_or(0, |[_, time]| time);
         shared.set_versioned(&format!("{DROPS}{node}"), list.into(), latest);
     }
     for (lineage, restored_ms) in lineages(settings) {
-        let name = format!("{SHARED_LINEAGE}{lineage}");
-        if is_upgraded || settings.get(&name).is_some() {
-            shared.set_versioned(&name, restored_ms.to_string().into(), restored_ms);
-        }
+        shared.set_versioned(&format!("{SHARED_LINEAGE}{lineage}"), restored_ms.to_string().into(), restored_ms);
     }
     shared
 }
@@ -287,7 +282,6 @@ mod tests {
     #[test]
     fn drops_are_exact_until_they_are_forgotten_and_concurrent_ones_merge() {
         let mut here = Settings::default();
-        here.raise(Feature::StorageOptions.since());
         let (mut there, last) = (here.clone(), DROPS_MAX as u64 + 9);
         record_drop(&mut here, "here", 1, NodeId(1));
         for time in 1..=last {
@@ -297,7 +291,7 @@ mod tests {
         let kept = (11..=last).map(|time| (drop_hash(&time.to_string()), time));
         let expected: BTreeMap<_, _> = kept.chain([(drop_hash("here"), 1), (FORGOTTEN_DROPS, 10)]).collect();
         assert_eq!(expected.len(), DROPS_MAX + 1);
-        assert_eq!(drops(&here), Some(expected));
+        assert_eq!(drops(&here), expected);
         (3..99).for_each(|node| record_drop(&mut here, "more", 1, NodeId(node)));
         assert_eq!(here.under(DROPS).count(), DROP_LISTS_MAX);
     }

@@ -13,8 +13,7 @@ const FIELDS: [(&str, &str); 3] = [
     ("records_left", "estimated records left"),
 ];
 
-/// The name of the counter that is 1 while repair or rebalancing waits for a rate limit. A node that reports this
-/// counter also supports the setting `repair.max_rate`.
+/// The name of the counter that is 1 while repair or rebalancing waits for a rate limit.
 pub const COUNTER_THROTTLED: &str = "repair_throttled";
 
 pub fn counters(progress: RepairProgress) -> Vec<Counter> {
@@ -29,7 +28,7 @@ pub fn counters(progress: RepairProgress) -> Vec<Counter> {
     counters
 }
 
-/// Decodes the status counters. All values are zero for releases up to 0.3.0, which do not report progress.
+/// Decodes the status counters.
 pub fn from_counters(counters: &[Counter]) -> RepairProgress {
     let value = |name: &str| counters.iter().find(|counter| counter.name == name).map_or(0, |counter| counter.value);
     let [sync, hints, moves] = KINDS.map(|(prefix, _)| {

@@ -7,7 +7,6 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     reap::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER},
     settings::Settings,
-    upgrade::Feature,
 };
 use schema::units::size;
 use serde::{Deserialize, Serialize};
@@ -72,11 +71,9 @@ pub enum SettingsAction {
 #[serde(default)]
 pub struct SettingsReport {
     pub settings: Vec<Setting>,
-    /// `None` if the cluster version does not have it.
     pub fallbacks: Option<Fallbacks>,
-    /// `None` from releases up to 0.3.0.
     pub max_rate: Option<MaxRate>,
-    /// Whether the settings apply. They don't until the upgrade is finalized.
+    /// Always true. Without it, the command of 0.4.0 says that the settings do not apply yet.
     pub in_effect: bool,
     /// The nodes that have not confirmed a change. They get it from their peers when they return.
     pub unconfirmed: Vec<String>,
@@ -175,10 +172,10 @@ pub fn list(settings: &Settings) -> Vec<Setting> {
     DEFINITIONS.iter().map(setting).collect()
 }
 
-pub fn fallbacks(settings: &Settings) -> Option<Fallbacks> {
+pub fn fallbacks(settings: &Settings) -> Fallbacks {
     let pending = Custody::pending(settings);
     let count = pending.unwrap_or_else(|| Custody::of(settings)).fallbacks;
-    (settings.version() >= Feature::Custodians.since()).then_some(Fallbacks { count, is_pending: pending.is_some() })
+    Fallbacks { count, is_pending: pending.is_some() }
 }
 
 fn change_fallbacks(count: Option<u64>, force: bool) -> Result<Change, Failure> {

@@ -11,9 +11,8 @@ pub use schema::convert::COUNTER_CLUSTER;
 pub const COUNTER_PREPARED: &str = "cluster_version_prepared";
 pub const COUNTER_SUPPORTED: &str = "cluster_version_supported";
 
-/// The warning shown to an operator who creates a cluster's first strong (linearizable) bucket.
-pub const STRONG_BUCKET_WARNING: &str = "clients of the first release (0.1.0, commit 42c0db0) can't connect to a cluster with a strong \
-                                         bucket, whatever buckets they use; later clients can";
+/// The release that runs [`ClusterVersion::OLDEST`].
+pub const ROLLBACK_RELEASE: &str = "0.4.0";
 
 /// The software release that a node runs, and its cluster versions (feature levels).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,15 +39,9 @@ pub enum Stage {
 }
 
 impl Program {
-    /// The display name. Two releases have the number 0.1.0, and are distinguished by their commits.
-    pub fn name(&self) -> String {
-        let commit = commit_of(self.versions.supported);
-        commit.map_or_else(|| self.release.clone(), |commit| format!("{} ({commit})", self.release))
-    }
-
-    /// The oldest release that the node can roll back to, if any.
+    /// The release that the node can roll back to, if any.
     pub fn rollback_release(&self) -> Option<&'static str> {
-        release_of(self.versions.prepared).filter(|_| self.versions.prepared < self.versions.supported)
+        (self.versions.prepared < self.versions.supported).then_some(ROLLBACK_RELEASE)
     }
 }
 
@@ -67,11 +60,9 @@ impl Stage {
 }
 
 impl UpgradeState {
-    /// The highest cluster version that a member knows of or that all of them are prepared for.
+    /// The highest cluster version that a member knows of.
     pub fn version(&self) -> ClusterVersion {
-        let agreed = dynamo::upgrade::agreed(self.0.iter().map(|(_, program)| Some(program.as_ref()?.versions)));
-        // Nodes raise the version past this one only when they have reached each other; older ones report none.
-        self.known().map(|versions| versions.cluster).fold(agreed.min(ClusterVersion::USERS), Ord::max)
+        self.known().map(|versions| versions.cluster).fold(ClusterVersion::OLDEST, Ord::max)
     }
 
     /// The version that finalizing leads to: the newest that a member supports.
@@ -80,14 +71,11 @@ impl UpgradeState {
     }
 
     pub fn stage(&self) -> Stage {
-        let version = self.version().max(ClusterVersion::USERS);
+        let version = self.version();
         if self.by_release(|_| true).len() > 1 || self.known().any(|versions| versions.supported < self.target()) {
             Stage::Mixed
         } else if self.known().any(|versions| versions.prepared > version) {
             Stage::Finalizing
-        } else if self.target() > version && self.version() < version {
-            // Only a member that has never been reached keeps the version this low, and it may run the first release.
-            Stage::Mixed
         } else if self.target() > version {
             Stage::Pending
         } else {
@@ -102,7 +90,7 @@ impl UpgradeState {
         obstacle(version, &self.0.iter().map(versions).collect::<Vec<_>>())
     }
 
-    /// "n1 and n2 run 0.2.0, n3 runs 0.1.0 (c68df649)", for the members that match `filter`.
+    /// "n1 and n2 run 0.5.0, n3 runs 0.4.0", for the members that match `filter`.
     pub fn who_runs_what(&self, filter: impl Fn(NodeVersions) -> bool) -> String {
         let groups = self.by_release(filter).into_iter().rev();
         let phrases = groups.map(|(release, names)| format!("{} {release}", subject(&names, "runs", "run")));
@@ -112,7 +100,6 @@ impl UpgradeState {
     /// The stage in a sentence, with the next step.
     pub fn describe(&self) -> String {
         let (version, target) = (self.version(), self.target());
-        let prepared = self.known().map(|versions| versions.prepared).fold(version, Ord::max);
         let unknown = self.0.iter().filter(|(_, program)| program.is_none());
         let mut absent: Vec<String> = unknown.map(|(name, _)| name.clone()).collect();
         absent.sort();
@@ -123,24 +110,11 @@ impl UpgradeState {
                 Some("run the same release on all nodes"),
             ),
             Stage::Pending => {
-                let back = release_of(version).unwrap_or("the previous release");
                 let state = format!(
                     "finalization is pending: the cluster version is {version}, so nodes can still roll back to \
-                     {back}"
+                     {ROLLBACK_RELEASE}"
                 );
                 (state, Some("quorate upgrade finalize"))
-            }
-            // This includes a new ring whose founders have not all connected yet.
-            Stage::Finalizing
-                if version < ClusterVersion::SETTINGS && self.known().all(|it| it.prepared == prepared) =>
-            {
-                (
-                    format!(
-                        "the cluster version is {version} and will rise to {prepared} once all members have connected to \
-                     each other"
-                    ),
-                    None,
-                )
             }
             Stage::Finalizing => (
                 format!(
@@ -165,25 +139,11 @@ impl UpgradeState {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (name, program) in &self.0 {
             if let Some(program) = program.as_ref().filter(|program| filter(program.versions)) {
-                groups.entry(program.name()).or_default().push(name.clone());
+                groups.entry(program.release.clone()).or_default().push(name.clone());
             }
         }
         groups.values_mut().for_each(|names| names.sort());
         groups
-    }
-}
-
-/// The earlier release that introduced a cluster version.
-fn release_of(version: ClusterVersion) -> Option<&'static str> {
-    commit_of(version).or((version == ClusterVersion::SETTINGS).then_some("0.2.0"))
-}
-
-/// The commit that introduced a cluster version, for the two releases that share a number.
-fn commit_of(version: ClusterVersion) -> Option<&'static str> {
-    match version {
-        ClusterVersion::FIRST => Some("42c0db0"),
-        ClusterVersion::USERS => Some("c68df649"),
-        _ => None,
     }
 }
 
@@ -197,7 +157,7 @@ mod tests {
     fn state(members: &[[u16; 3]]) -> UpgradeState {
         let program = |versions: [u16; 3]| {
             let [supported, prepared, cluster] = versions.map(ClusterVersion);
-            let release = format!("0.{}.0", supported.0.max(2) - 1);
+            let release = format!("0.{}.0", supported.0);
             (versions != [0; 3]).then_some(Program { release, versions: NodeVersions { supported, prepared, cluster } })
         };
         UpgradeState((1..).zip(members).map(|(at, versions)| (format!("n{at}"), program(*versions))).collect())
@@ -205,31 +165,14 @@ mod tests {
 
     #[test]
     fn every_stage_names_the_next_step() {
-        let cases: [(&[[u16; 3]], _, _); 12] = [
-            (&[[4, 3, 3], [4, 3, 3]], Stage::Pending, "roll back to 0.2.0; next: quorate upgrade finalize"),
-            (&[[4, 3, 1], [4, 3, 1]], Stage::Finalizing, "will rise to 3 once"),
-            (&[[4, 4, 3], [4, 4, 3]], Stage::Finalizing, "next: quorate upgrade finalize"),
-            (
-                &[[3, 3, 1], [0, 0, 0]],
-                Stage::Finalizing,
-                "will rise to 3 once all members have connected to each other. n2 does not answer",
-            ),
-            (&[[2, 2, 1], [2, 2, 1]], Stage::Complete, "is 2, and there is nothing to finalize"),
-            (
-                &[[2, 2, 1], [1, 1, 1]],
-                Stage::Mixed,
-                "n1 runs 0.1.0 (c68df649), n2 runs 0.1.0 (42c0db0). The cluster version is 1",
-            ),
-            (&[[3, 2, 2], [2, 2, 1], [3, 2, 2]], Stage::Mixed, "n1 and n3 run 0.2.0, n2 runs 0.1.0 (c68df649)"),
-            (&[[3, 2, 2], [3, 2, 2]], Stage::Pending, "roll back to c68df649; next: quorate upgrade finalize"),
-            (&[[3, 2, 1], [0, 0, 0]], Stage::Mixed, "next: start n2, then run the same release"),
-            (&[[3, 2, 2], [0, 0, 0]], Stage::Pending, "next: start n2, then quorate upgrade finalize"),
-            (&[[3, 3, 2], [3, 2, 2]], Stage::Finalizing, "is 2 until every member is prepared for 3"),
-            (
-                &[[3, 3, 3], [3, 3, 2], [0, 0, 0]],
-                Stage::Complete,
-                "is 3, and there is nothing to finalize. n3 does not answer",
-            ),
+        let cases: [(&[[u16; 3]], _, _); 7] = [
+            (&[[4, 4, 4], [4, 4, 4]], Stage::Complete, "is 4, and there is nothing to finalize"),
+            (&[[5, 4, 4], [4, 4, 4], [5, 4, 4]], Stage::Mixed, "n1 and n3 run 0.5.0, n2 runs 0.4.0"),
+            (&[[5, 4, 4], [5, 4, 4]], Stage::Pending, "roll back to 0.4.0; next: quorate upgrade finalize"),
+            (&[[5, 4, 4], [0, 0, 0]], Stage::Pending, "next: start n2, then quorate upgrade finalize"),
+            (&[[5, 5, 4], [5, 4, 4]], Stage::Finalizing, "is 4 until every member is prepared for 5"),
+            (&[[5, 5, 4], [5, 5, 4]], Stage::Finalizing, "next: quorate upgrade finalize"),
+            (&[[5, 5, 5], [5, 5, 4], [0, 0, 0]], Stage::Complete, "nothing to finalize. n3 does not answer"),
         ];
         for (members, stage, expected) in cases {
             let state = state(members);

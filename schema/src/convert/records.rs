@@ -27,8 +27,6 @@ pub struct ExportRequest {
     pub known: Vec<RecordId>,
     /// If not empty, the only keys to read, in ascending order. They are read from the partition of the first key.
     pub keys: Vec<StoreKey>,
-    /// Whether the caller can decode a record's *guard*: the metadata that detects retried writes.
-    pub with_guards: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +76,6 @@ impl RecordId {
 impl ExportRequest {
     /// The entry of a valid record in the reply.
     pub fn entry(&self, key: StoreKey, record: Bytes) -> ExportedRecord {
-        let record = if self.with_guards { record } else { dynamo::record::for_older_backup(&key, record) };
         let id = RecordId::of(&key, &record);
         let is_accepted = dynamo::record::is_accepted(&record);
         ExportedRecord { key, id, is_accepted, bytes: self.known.binary_search(&id).is_err().then_some(record) }
@@ -89,11 +86,14 @@ impl ExportRequest {
         wire.set_after(&self.after.0);
         wire.set_last(&self.last.0);
         wire.set_keys(&encode_store_keys(&self.keys));
-        wire.set_with_guards(self.with_guards);
+        wire.set_with_guards(true);
         wire.set_known(&RecordId::encode_all(&self.known));
     }
 
     pub fn decode(wire: export_request::Reader<'_>) -> Result<Self, Failure> {
+        if !wire.get_with_guards() {
+            return Err(invalid("withGuards", "this backup command is too old to read the records; upgrade it"));
+        }
         let (after, last) = (store_key("after", wire.get_after())?, store_key("last", wire.get_last())?);
         let known = bounded_data("known", wire.get_known(), RECORDS_MAX * size_of::<RecordId>())?;
         let known = RecordId::decode_all(&known).ok_or_else(|| invalid("known", "expected 16 bytes per record"))?;
@@ -103,7 +103,7 @@ impl ExportRequest {
         if after >= last {
             return Err(invalid("last", "must be greater than after"));
         }
-        Ok(Self { epoch: wire.get_epoch(), after, last, known, keys, with_guards: wire.get_with_guards() })
+        Ok(Self { epoch: wire.get_epoch(), after, last, known, keys })
     }
 }
 
@@ -188,48 +188,4 @@ fn record(wire: capnp::Result<&[u8]>) -> Result<Bytes, Failure> {
 
 fn store_key(field: &'static str, wire: capnp::Result<&[u8]>) -> Result<StoreKey, Failure> {
     decode_fixed(field, wire).map(StoreKey)
-}
-
-#[cfg(test)]
-mod tests {
-    use dynamo::{
-        ident::OpId,
-        operation::Address,
-        record,
-        version::{Actor, Content, Dot, Object, Version, guard::Guard},
-    };
-
-    use super::{Bytes, ExportRequest};
-
-    /// A replica that has created versions for these operations in order, each overwriting the one before.
-    fn replica(actor: u64, operations: [u64; 2]) -> Object {
-        let mut object = Object::new();
-        for (seq, sequence) in (1..).zip(operations) {
-            let (dot, op_id) = (Dot { actor: Actor(actor), seq }, OpId { client: 1, sequence });
-            let content = Content::Value { bytes: Bytes::from("value"), hash: 1 };
-            object.put(&object.seen(), Version { dot, op_id, clock: seq, expires: 0, content });
-        }
-        object
-    }
-
-    #[test]
-    fn an_export_without_guards_does_not_list_a_surviving_twin_as_overwritten() {
-        let address = Address::new(Bytes::from("carts"), Bytes::from("key"));
-        let (key, mut object) = (address.store_key, replica(1, [1, 2]));
-        object.merge(&replica(2, [2, 1]));
-        let survivor = object.fingerprints().next().unwrap();
-        assert!(object.is_spent(survivor));
-        for guard in [None, Some(Guard { fence: 1, ..Guard::default() }.into())] {
-            object.guard = guard;
-            let [older, current] = [false, true].map(|with_guards| {
-                let request =
-                    ExportRequest { epoch: 1, after: key, last: key, known: vec![], keys: vec![], with_guards };
-                let entry = request.entry(key, record::encode(&address, &object).into());
-                record::decode_of(&address, &entry.bytes.unwrap()).unwrap()
-            });
-            let spent = object.spent.iter().copied().filter(|entry| entry.hash != survivor).collect();
-            assert_eq!(older, Object { spent, guard: None, ..object.clone() });
-            assert_eq!(current, object);
-        }
-    }
 }

@@ -109,7 +109,7 @@ pub(super) fn decode_versions(wire: capnp::Result<node_versions::Reader<'_>>) ->
     let wire = wire.map_err(|error| malformed("versions", error))?;
     let [cluster, prepared, supported] =
         [wire.get_cluster(), wire.get_prepared(), wire.get_supported()].map(ClusterVersion);
-    match [ClusterVersion::FIRST, cluster, prepared, supported].is_sorted() {
+    match [ClusterVersion::UNSET, cluster, prepared, supported].is_sorted() {
         true => Ok(NodeVersions { supported, prepared, cluster }),
         false => Err(invalid("versions", "expected 1 <= cluster <= prepared <= supported")),
     }

@@ -26,8 +26,6 @@ pub struct Contents {
     pub buckets: BTreeMap<String, Usage>,
     /// Whether buckets may have been left out because the caller may not read them.
     pub is_restricted: bool,
-    /// Always false.
-    pub is_keys_only: bool,
 }
 
 /// One node's usage, by partition and bucket.
@@ -75,7 +73,7 @@ pub(super) async fn count_on(
     };
     let concurrency = Concurrency { groups: GROUPS_PER_NODE * client.cached_ring().members.len(), owners: usize::MAX };
     partition_scan.run(concurrency, visit, add, |done| on_progress(done, records.get())).await?;
-    Ok(Contents { buckets, is_restricted: is_restricted.get(), is_keys_only: false })
+    Ok(Contents { buckets, is_restricted: is_restricted.get() })
 }
 
 /// For each partition and bucket, the usage of the replica that has seen the most writes.

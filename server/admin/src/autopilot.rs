@@ -20,8 +20,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Executes an action on any node, and returns the resulting state.
 pub async fn apply(connection: &ClusterConnection, action: &AutopilotAction) -> Result<AutopilotReport, AdminError> {
-    let report =
-        connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Autopilot, action).await).await;
+    let report = connection.ask_in_turn(async |node| node.call_serialized(JsonMethod::Autopilot, action).await).await;
     report.map_err(|failed| match AdminError::from(failed) {
         error if error.kind == ErrorKind::MaybeApplied => error.next("run the command again"),
         error if error.code == "invalid_request" => error.next("quorate autopilot status; quorate ring show"),

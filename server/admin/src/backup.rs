@@ -16,7 +16,7 @@ pub async fn history(connection: &ClusterConnection) -> Result<BackupHistory, Ad
 
 /// Executes an action on any node.
 pub async fn apply(connection: &ClusterConnection, action: &BackupAction) -> Result<BackupReport, AdminError> {
-    Ok(connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Backups, action).await).await?)
+    Ok(connection.ask_in_turn(async |node| node.call_serialized(JsonMethod::Backups, action).await).await?)
 }
 
 /// Sends a request that changes nothing to every node.

@@ -3,7 +3,6 @@
 
 pub mod create;
 pub mod empty;
-pub mod old_clients;
 pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +15,7 @@ use futures_util::future::join3;
 pub use quorate::buckets::{
     Compression, OptionChange, Options, WhenFull, effective as properties, level_name as level_word, parse_retention,
 };
-use quorate::buckets::{Contents, Usage, count, list_options};
+use quorate::buckets::{Usage, count, list_options};
 use serde_json::{Value, json};
 
 use crate::{
@@ -29,10 +28,8 @@ use crate::{
 #[derive(Debug)]
 pub struct Listing {
     pub buckets: BTreeMap<String, (Usage, Limits, Options)>,
-    /// Whether buckets that the caller may not read may have been left out; see [`Contents::is_restricted`].
+    /// Whether buckets that the caller may not read may have been left out; see [`quorate::buckets::Contents`].
     pub is_restricted: bool,
-    /// Whether only key counts and value sizes are known; see [`Contents::is_keys_only`].
-    pub is_keys_only: bool,
 }
 
 /// Lists one bucket, or all that the caller may read. `on_progress` is passed to [`count`].
@@ -43,15 +40,12 @@ pub async fn list(
 ) -> Result<Listing, AdminError> {
     let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await);
     let client = connection.client();
-    let (counted, users, options) = join3(count(client, name, on_progress), users, list_options(client, true)).await;
+    let (contents, users, options) = join3(count(client, name, on_progress), users, list_options(client, true)).await;
+    let contents = contents?;
     // Only operators and a bucket's owners may see its limits.
-    let (counted, users) = (counted.map_err(AdminError::from), users.ok());
+    let users = users.ok();
     let layout = connection.layout();
     let owned = users.as_ref().map(|users| readable_names(users, &layout));
-    let contents = match (counted, name, &owned) {
-        (Err(error), None, Some(owned)) if error.code == "forbidden" => count_each(connection, owned).await?,
-        (counted, _, _) => counted?,
-    };
     let limits: BTreeMap<String, Limits> = users.map(|users| users.buckets).unwrap_or_default().into_iter().collect();
     let mut names: BTreeSet<String> = match name {
         Some(name) => BTreeSet::from([name.to_owned()]),
@@ -68,7 +62,7 @@ pub async fn list(
         (name, (usage, limits, options))
     };
     let buckets = names.into_iter().map(entry).collect();
-    Ok(Listing { buckets, is_restricted: contents.is_restricted, is_keys_only: contents.is_keys_only })
+    Ok(Listing { buckets, is_restricted: contents.is_restricted })
 }
 
 /// The buckets that an owner may read and that are named in properties, limits or rights.
@@ -81,22 +75,12 @@ fn readable_names(users: &Users, layout: &Layout) -> BTreeSet<String> {
     named.filter(|name| !name.ends_with('*') && shown.may(Role::Read, name)).cloned().collect()
 }
 
-/// Nodes of an older release let only those who may read every bucket scan them all at once.
-async fn count_each(connection: &ClusterConnection, names: &BTreeSet<String>) -> Result<Contents, AdminError> {
-    let mut all = Contents { is_restricted: true, is_keys_only: true, ..Contents::default() };
-    for name in names {
-        all.buckets.extend(count(connection.client(), Some(name), |_, _| ()).await?.buckets);
-    }
-    Ok(all)
-}
-
 pub fn list_as_json(listing: &Listing, layout: &Layout, name: Option<&str>) -> Value {
-    let known = |number: u64| (!listing.is_keys_only).then_some(number);
     let as_json = |(name, (usage, limits, options)): (&String, &(Usage, Limits, Options))| {
         let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
         json!({
-            "bucket": name, "keys": usage.keys, "value_bytes": usage.value_bytes, "live_bytes": known(usage.live_bytes),
-            "dead_records": known(usage.dead_records), "dead_bytes": known(usage.dead_bytes),
+            "bucket": name, "keys": usage.keys, "value_bytes": usage.value_bytes, "live_bytes": usage.live_bytes,
+            "dead_records": usage.dead_records, "dead_bytes": usage.dead_bytes,
             "level": level_word(level), "r": r, "w": w, "conflict_rule": rule_word(conflict_rule),
             "limits": limits_as_json(limits), "when_full": options.when_full, "compression": options.compression,
             "feed_ms": options.feed_ms, "deletion_protection": options.deletion_protection,

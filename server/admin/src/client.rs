@@ -18,7 +18,7 @@ use dynamo::{
 };
 use futures_util::future::join_all;
 use quorate::{Builder, Client, Delete, Put};
-use reports::warnings::{self, Warning};
+use reports::warnings::Warning;
 use serde_json::{Value, json};
 
 use crate::{AdminError, ErrorKind};
@@ -298,7 +298,7 @@ impl ClusterConnection {
         join_all(present.map(|(index, member)| async move {
             let node = self.client.node(index);
             let (answer, repair) = futures_util::future::join(node.status_with_warnings(), node.repair_status()).await;
-            let warnings = answer.iter().flat_map(|(status, coded)| warnings::resolve(coded.clone(), &status.warnings));
+            let warnings = answer.iter().flat_map(|(_, coded)| coded.clone());
             NodeStatus {
                 index,
                 name: member.name.clone(),

@@ -10,8 +10,7 @@ use crate::client::{ClientsRequest, ClusterConnection, ConnectedClient, Node, No
 /// The clients of one node, busiest first.
 #[derive(Debug)]
 pub struct NodeClients {
-    /// The open connections with their rates. Nodes of an earlier release report no rates, and an overloaded node may
-    /// not either.
+    /// The open connections with their rates. An overloaded node may report none.
     pub open: Vec<(ConnectedClient, Option<ClientRate>)>,
     /// The clients whose connections have closed in the last seconds.
     pub closed: Vec<ClientRate>,

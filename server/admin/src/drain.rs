@@ -14,10 +14,6 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The longest that an accepted client operation can take: the default of `deadlines.maximum_ms`, plus a second for the
-/// reply.
-const OPERATION_TIME_MAX: Duration = Duration::from_secs(31);
-
 /// A request to drain a node, or to undo that.
 #[derive(Clone, Copy, Debug)]
 pub struct DrainRequest<'a> {
@@ -51,11 +47,9 @@ impl DrainRequest<'_> {
         }
         let until = self.wait.map(|wait| Instant::now() + wait);
         let mut in_flight = connection.drain(node, false).await?;
-        let drained_at = Instant::now();
         while in_flight > 0 && until.is_some_and(|until| Instant::now() < until) {
             sleep(POLL_INTERVAL).await;
-            let is_over = drained_at.elapsed() >= OPERATION_TIME_MAX && counts_replica_requests(connection, node).await;
-            in_flight = if is_over { 0 } else { connection.drain(node, false).await? };
+            in_flight = connection.drain(node, false).await?;
         }
         // Other nodes may have failed meanwhile, or been drained concurrently by another operator. Concurrent drains
         // may all be undone, but never leave too many nodes drained.
@@ -66,13 +60,6 @@ impl DrainRequest<'_> {
         }
         Ok((in_flight, guard))
     }
-}
-
-/// Nodes before 0.3.0 include the requests of other nodes in their count, which may never reach zero in a busy cluster.
-async fn counts_replica_requests(connection: &ClusterConnection, node: NodeIndex) -> bool {
-    let statuses = connection.status(&[node]).await;
-    let mut answers = statuses.iter().flat_map(|status| &status.answer);
-    answers.any(|answer| answer.counters.iter().all(|counter| counter.name != "client_operations_in_flight"))
 }
 
 /// Whether a node can be stopped: how many partitions keep enough owners without it and without the nodes that are

@@ -14,7 +14,7 @@ use dynamo::{
     ident::{GROUP_BITS, Id, KeyName},
     operation::Consistency,
 };
-use futures_util::{StreamExt, future::join};
+use futures_util::{StreamExt, future::try_join};
 use reports::diagnosis::DiagnosisRequest;
 pub use reports::diagnosis::HotGroup;
 use serde_json::{Value, json};
@@ -36,8 +36,6 @@ pub struct HotKeysReport {
     pub keys: Vec<HotKey>,
     pub groups: Vec<HotGroup>,
     pub buckets: Vec<HotKey>,
-    /// The nodes of an earlier release, which count only operations on single keys.
-    pub outdated: Vec<String>,
     /// The nodes that did not answer, with the reason.
     pub failures: Vec<(String, Error)>,
 }
@@ -96,27 +94,14 @@ pub async fn busiest(
         begins = false;
         sleep(until.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)).await;
     }
-    let read = async |node: Node| match join(
-        node.hot_keys(false),
-        node.diagnose::<Vec<HotGroup>>(&DiagnosisRequest::HotGroups),
-    )
-    .await
-    {
-        (Ok(hot), Err(error)) if error.code() == "unsupported" => Ok((hot, None)),
-        (hot, groups) => Ok((hot?, Some(groups?))),
+    let read = async |node: Node| {
+        try_join(node.hot_keys(false), node.diagnose::<Vec<HotGroup>>(&DiagnosisRequest::HotGroups)).await
     };
     let Answers { answers, failures } = Answers::of(connection.ask(&connection.present(), read).await)?;
-    let (mut counted, mut groups, mut outdated) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, (hot, hot_groups)) in answers {
-        counted.push(hot);
-        match hot_groups {
-            Some(hot_groups) => groups.extend(hot_groups),
-            None => outdated.push(name),
-        }
-    }
+    let (counted, groups): (Vec<_>, Vec<_>) = answers.into_iter().map(|(_, answer)| answer).unzip();
     let seconds = counted.iter().map(|hot| hot.milliseconds).max().unwrap_or_default().max(1) as f64 / 1e3;
     let (keys, buckets) = (sum(&counted, count, |hot| &hot.keys), sum(&counted, count, |hot| &hot.buckets));
-    Ok(HotKeysReport { seconds, keys, groups: sum_groups(groups, count), buckets, outdated, failures })
+    Ok(HotKeysReport { seconds, keys, groups: sum_groups(groups.concat(), count), buckets, failures })
 }
 
 fn sum_groups(counted: Vec<HotGroup>, count: usize) -> Vec<HotGroup> {
@@ -226,7 +211,7 @@ impl HotKeysReport {
         };
         json!({
             "seconds": self.seconds, "keys": list(&self.keys), "groups": self.groups.iter().map(group).collect::<Value>(),
-            "buckets": list(&self.buckets), "outdated": self.outdated,
+            "buckets": list(&self.buckets),
         })
     }
 }

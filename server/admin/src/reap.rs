@@ -9,10 +9,9 @@ use std::time::Duration;
 use dynamo::{
     custody::Custody,
     layout::{Member, NodeIndex},
-    upgrade::Feature,
 };
 pub use reports::reap::ReapRun;
-use reports::{names::list, reap::ReapRequest, upgrade::COUNTER_CLUSTER};
+use reports::{names::list, reap::ReapRequest};
 
 use crate::{
     AdminError, ErrorKind,
@@ -28,23 +27,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of other members that are asked to lead if the first does not respond. Each may cost a timeout.
 const BACKUP_LEADERS_MAX: usize = 8;
 
-/// Whether the cluster version has audits, as far as the nodes that respond know.
-pub async fn has_audits(connection: &ClusterConnection) -> bool {
-    let replies = connection.ask(&connection.present(), async |node| node.status().await).await;
-    let mut counters =
-        replies.iter().filter_map(|reply| reply.answer.as_ref().ok()).flat_map(|status| &status.counters);
-    counters.any(|counter| counter.name == COUNTER_CLUSTER && counter.value >= u64::from(Feature::Reaping.since().0))
-}
-
 /// Removes the dead records of one key, one bucket or all buckets, or only counts them, and reports its progress.
-/// Returns `None` if the cluster has no audits, because its upgrade is not finalized.
 pub async fn audit(
     connection: &ClusterConnection,
     bucket: Option<&str>,
     key: Option<&[u8]>,
     dry_run: bool,
     mut progress: impl FnMut(&ReapRun),
-) -> Result<Option<ReapRun>, AdminError> {
+) -> Result<ReapRun, AdminError> {
     let layout = connection.layout();
     let mut members = (0..).map(NodeIndex).zip(&layout.members).filter(|(index, _)| layout.is_active(*index));
     let Some(first) = members.next() else {
@@ -53,11 +43,11 @@ pub async fn audit(
     let request = ReapRequest::Run { bucket: bucket.map(str::to_owned), key: key.map(<[u8]>::to_vec), dry_run };
     let run = audit_at(connection, first, request.clone(), dry_run, &mut progress).await?;
     let is_unreached = |run: &ReapRun| run.id == 0 && !run.waiting_for.is_empty();
-    if run.as_ref().is_some_and(|run| run.id == 0) {
+    if run.id == 0 {
         for deputy in members.take(BACKUP_LEADERS_MAX) {
             match audit_at(connection, deputy, request.clone(), dry_run, &mut progress).await {
-                Ok(Some(run)) if run.id != 0 => return Ok(Some(run)),
-                Ok(Some(run)) if is_unreached(&run) => {}
+                Ok(run) if run.id != 0 => return Ok(run),
+                Ok(run) if is_unreached(&run) => {}
                 // A backup leader refuses to lead if audits need every node.
                 Ok(_) | Err(_) => break,
             }
@@ -73,13 +63,12 @@ async fn audit_at(
     mut request: ReapRequest,
     dry_run: bool,
     progress: &mut impl FnMut(&ReapRun),
-) -> Result<Option<ReapRun>, AdminError> {
+) -> Result<ReapRun, AdminError> {
     let node = connection.node(index);
     let mut run = ReapRun { dry_run, ..ReapRun::default() };
     loop {
         run = match node.call_serialized(JsonMethod::Reaping, &request).await {
             Ok(run) => run,
-            Err(error) if error.code() == "unsupported" => return Ok(None),
             Err(error @ (Error::Connection(_) | Error::Timeout(_))) => {
                 ReapRun { is_done: true, error: Some(error.to_string()), waiting_for: vec![member.name.clone()], ..run }
             }
@@ -89,7 +78,7 @@ async fn audit_at(
             Err(error) => return Err(error.into()),
         };
         if run.is_done {
-            return Ok(Some(run));
+            return Ok(run);
         }
         progress(&run);
         request = ReapRequest::Poll { id: run.id };
@@ -140,10 +129,7 @@ async fn unresponsive_node(connection: &ClusterConnection) -> Option<String> {
 }
 
 async fn check_regions(connection: &ClusterConnection) -> Result<(), AdminError> {
-    let report = match regions::status(connection).await {
-        Err(error) if error.code == "unsupported" => return Ok(()),
-        report => report?,
-    };
+    let report = regions::status(connection).await?;
     let is_whole = regions::is_connected(&report) && report.regions.iter().all(|it| it.nodes_down.is_empty());
     let (kind, problem) = match &report.primary {
         Some(primary) if report.this_region != report.primary => {

@@ -39,7 +39,7 @@ pub async fn status(connection: &ClusterConnection) -> Result<RegionsReport, Adm
 pub async fn begin(connection: &ClusterConnection, action: &RegionAction) -> Result<RegionsReport, AdminError> {
     let request =
         async |node: quorate::Node| node.timeout(REQUEST_TIMEOUT).call_serialized(JsonMethod::Regions, action).await;
-    let failed = match connection.ask_for_feature(request).await {
+    let failed = match connection.ask_in_turn(request).await {
         Ok(report) => return Ok(report),
         Err(failed) => failed,
     };

@@ -12,9 +12,6 @@ use crate::{
     client::{ClusterConnection, NodeStatus, StatusAnswer},
 };
 
-/// A counter that distinguishes the two releases that report no versions: only the one at commit c68df649 has it.
-const COUNTER_SINCE_USERS: &str = "cache_hits";
-
 /// Asks all nodes which release they run.
 pub async fn query(connection: &ClusterConnection) -> UpgradeState {
     state(connection, &ask_nodes(connection).await)
@@ -23,7 +20,7 @@ pub async fn query(connection: &ClusterConnection) -> UpgradeState {
 /// Derives the state of the upgrade from the nodes' statuses. Nodes that have left or were replaced don't count.
 pub(crate) fn state(connection: &ClusterConnection, nodes: &[NodeStatus]) -> UpgradeState {
     let members = nodes.iter().filter(|node| !connection.has_departed(node.index));
-    UpgradeState(members.map(|node| (node.name.clone(), node.answer.as_ref().ok().map(program))).collect())
+    UpgradeState(members.map(|node| (node.name.clone(), node.answer.as_ref().ok().and_then(program))).collect())
 }
 
 /// The state of the upgrade without its nodes, as JSON.
@@ -62,18 +59,10 @@ async fn ask_nodes(connection: &ClusterConnection) -> Vec<NodeStatus> {
 pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion, ClusterVersion), AdminError> {
     let nodes = ask_nodes(connection).await;
     let before = state(connection, &nodes);
-    let supported = |node: &NodeStatus| node.answer.as_ref().ok().map(|answer| program(answer).versions.supported);
-    let able = nodes.iter().filter(|node| supported(node) >= Some(ClusterVersion::SETTINGS));
-    let Some(coordinator) = able.rev().max_by_key(|node| supported(node)) else {
-        let message = format!(
-            "finalizing requires the new release on every member, but {}; nothing was changed",
-            before.who_runs_what(|_| true)
-        );
-        return match nodes.into_iter().map(|node| node.answer).reduce(Result::or) {
-            Some(Err(error)) => Err(error.into()),
-            Some(Ok(_)) | None => Err(AdminError::new(ErrorKind::Refused, message).next("upgrade every node first")),
-        };
-    };
+    let supported = |node: &&NodeStatus| Some(program(node.answer.as_ref().ok()?)?.versions.supported);
+    let no_node = || AdminError::failed("the ring has no node to send the request to; nothing was changed");
+    let coordinator = nodes.iter().rev().max_by_key(supported).ok_or_else(no_node)?;
+    coordinator.answer.as_ref().map_err(|error| AdminError::from(error.clone()))?;
     match connection.node_with_long_timeout(coordinator.index).finalize_upgrade().await {
         Ok(version) => Ok((before.version(), version)),
         Err(error) if matches!(error.code(), "timeout" | "connection_lost") => {
@@ -89,13 +78,13 @@ pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion,
     }
 }
 
-fn program(status: &StatusAnswer) -> Program {
+fn program(status: &StatusAnswer) -> Option<Program> {
     let counter = |name| status.counters.iter().find(|counter| counter.name == name).map(|counter| counter.value);
     let version = |name| counter(name).and_then(|value| value.try_into().ok()).map(ClusterVersion);
-    let versions = match [COUNTER_SUPPORTED, COUNTER_PREPARED, COUNTER_CLUSTER].map(version) {
-        [Some(supported), Some(prepared), Some(cluster)] => NodeVersions { supported, prepared, cluster },
-        _ if counter(COUNTER_SINCE_USERS).is_some() => NodeVersions::unreported(ClusterVersion::USERS),
-        _ => NodeVersions::unreported(ClusterVersion::FIRST),
+    let versions = NodeVersions {
+        supported: version(COUNTER_SUPPORTED)?,
+        prepared: version(COUNTER_PREPARED)?,
+        cluster: version(COUNTER_CLUSTER)?,
     };
-    Program { release: status.version.clone(), versions }
+    Some(Program { release: status.version.clone(), versions })
 }

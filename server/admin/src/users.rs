@@ -23,7 +23,7 @@ const SPREAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Changes or lists users at any node.
 pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Result<Users, AdminError> {
-    Ok(connection.ask_for_feature(async |node| node.users(request.clone()).await).await?)
+    Ok(connection.ask_in_turn(async |node| node.users(request.clone()).await).await?)
 }
 
 /// Whether the cluster has no users.
@@ -56,8 +56,8 @@ pub async fn disable(connection: &ClusterConnection) -> Result<Users, AdminError
 pub async fn token_only(connection: &ClusterConnection, user: &str, wanted: Option<bool>) -> Result<bool, AdminError> {
     check_name(connection, &UserChange { name: user.to_owned(), ..UserChange::default() }, false).await?;
     let names = match wanted {
-        Some(wanted) => connection.ask_for_feature(async |node| node.set_token_only(user, wanted).await).await?,
-        None => connection.ask_for_feature(async |node| node.token_only_users().await).await?,
+        Some(wanted) => connection.ask_in_turn(async |node| node.set_token_only(user, wanted).await).await?,
+        None => connection.ask_in_turn(async |node| node.token_only_users().await).await?,
     };
     Ok(names.iter().any(|name| name == user))
 }

@@ -104,8 +104,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         let required = if Bug::BackupReadsOneOwner.is_on() { Required::Count(1) } else { Required::Majority };
         let mut read = RangeRead::new(owners, required, |owner| self.suspects.borrow().contains(owner))
             .without(|owner| force_removed.contains(owner));
-        let mut request =
-            ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec(), with_guards: true };
+        let mut request = ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec() };
         let (mut copies, mut errors) = (Vec::new(), Vec::new());
         let is_witness = |owner: &NodeIndex| self.witnesses.borrow().contains(&owner.0);
         while let Some(owner) = read.next_spare(is_witness).or_else(|| read.next_needed()) {

@@ -20,7 +20,7 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule},
     operation::{Address, value_hash},
     region_role::SETTING_TAKEOVERS,
-    upgrade::{ClusterVersion, Feature},
+    upgrade::ClusterVersion,
 };
 use quorate::buckets::{Compression, OptionChange};
 use serde::Serialize;
@@ -268,14 +268,12 @@ impl Restore<'_> {
     /// No node may be able to run a release that can't read the backup's records.
     async fn check_version(&self) -> Result<()> {
         let needed = ClusterVersion(self.source.manifest.cluster_version);
-        // Nodes check for the first version with restores, and verification refuses versions of later releases.
-        if needed <= Feature::Restores.since() || needed > ClusterVersion::NEWEST {
+        // Verification refuses versions of later releases.
+        if needed <= ClusterVersion::OLDEST || needed > ClusterVersion::NEWEST {
             return Ok(());
         }
-        let state = upgrade::query(self.connection).await;
-        let current = state.version();
-        // A new ring is prepared before its founders have met.
-        if current >= needed || current < Feature::Restores.since() && state.obstacle(needed).is_none() {
+        let current = upgrade::query(self.connection).await.version();
+        if current >= needed {
             return Ok(());
         }
         let message =

@@ -3,7 +3,6 @@
 mod claim;
 mod create;
 mod empty;
-mod old_clients;
 
 use admin::{
     bucket::{self, Compression, Options, WhenFull, level_word, list_as_json, properties, rule_word},
@@ -140,8 +139,6 @@ async fn show_on(connection: &ClusterConnection, format: Output, name: Option<&s
     }
     let mut rows =
         Rows::new("BUCKET | >KEYS | >VALUES | >DEAD RECORDS | >DEAD BYTES | LEVEL | CONFLICTS | LIMITS | STORAGE");
-    let is_keys_only = found.is_keys_only;
-    let known = |cell: String| if is_keys_only { "-".to_owned() } else { cell };
     for (name, (content, limits, options)) in found.buckets {
         let BucketProperties { level, r, w, conflict_rule } = properties(&layout, &name);
         let replicas = [("r", r), ("w", w)].into_iter().filter(|(_, count)| *count > 0);
@@ -150,8 +147,8 @@ async fn show_on(connection: &ClusterConnection, format: Output, name: Option<&s
             name,
             output::grouped(content.keys),
             output::bytes(content.value_bytes),
-            known(output::grouped(content.dead_records)),
-            known(output::bytes(content.dead_bytes)),
+            output::grouped(content.dead_records),
+            output::bytes(content.dead_bytes),
             format!("{}{replicas}", level_word(level)),
             rule_word(conflict_rule).to_owned(),
             limits_text(&limits),

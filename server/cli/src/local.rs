@@ -73,7 +73,7 @@ impl LocalCluster {
         let lasting_arguments = serve_arguments.len();
         let is_new = directory.nodes.iter().all(|files| !files.data.exists());
         if is_new {
-            serve_arguments.extend(["--found".to_owned(), "--same-release".to_owned()]);
+            serve_arguments.push("--found".to_owned());
         }
         let mut cluster = Self {
             nodes: Vec::new(),

@@ -31,8 +31,7 @@ use super::{
     progress::{Progress, Unit},
 };
 
-/// The number of keys that are checked together. Without audits (the cluster-wide checks that no older copy of a
-/// deleted key is left), a batch shares one three-second wait.
+/// The number of keys that are checked together.
 const KEYS_PER_BATCH: usize = 65_536;
 
 /// The maximum number of unreaped keys whose reasons the text output shows. The JSON output has all of them.
@@ -126,18 +125,10 @@ impl Reap {
         if let Some(bucket) = self.bucket() {
             return self.reap_in(connection, bucket, locks_out).await;
         }
-        let not_finalized = || {
-            CommandError::new(Exit::Refused, "reaping all buckets needs a finalized upgrade; nothing was removed")
-                .next("quorate upgrade finalize, or quorate reap --bucket NAME")
-        };
-        // Checked first, because locking out a node is permanent.
-        if !reap::has_audits(connection).await {
-            return Err(not_finalized());
-        }
         if locks_out {
             self.lock_out_replaced(connection).await?;
         }
-        self.summarize(&self.audit(connection).await?.ok_or_else(not_finalized)?)
+        self.summarize(&self.audit(connection).await?)
     }
 
     async fn reap_in(
@@ -165,18 +156,13 @@ impl Reap {
         if locks_out {
             self.lock_out_replaced(connection).await?;
         }
-        let run = if self.yes { self.audit(connection).await? } else { None };
+        let run = if self.yes { Some(self.audit(connection).await?) } else { None };
         if let (Some(run), false) = (&run, is_by_key) {
             return self.summarize(run);
         }
         while let Some((name, batch)) = batches.try_next().await? {
             let verdicts = match &run {
                 Some(run) => keys::after_audit(connection, &name, batch, run).await,
-                None if self.yes => {
-                    // The ring may have changed since the last batch.
-                    reap::replaced_nodes(connection, true).await?;
-                    keys::remove_without_audit(connection, &name, batch).await
-                }
                 None => keys::check(connection, &name, batch).await,
             };
             verdicts.iter().try_for_each(|verdict| self.report(&name, verdict, &mut counts))?;
@@ -227,7 +213,7 @@ impl Reap {
         Ok(names)
     }
 
-    async fn audit(&self, connection: &ClusterConnection) -> Result<Option<ReapRun>, CommandError> {
+    async fn audit(&self, connection: &ClusterConnection) -> Result<ReapRun, CommandError> {
         let mut progress = Progress::new(if self.yes { "reaping" } else { "counting" }, Unit::Bytes, None, 0);
         let show = |run: &ReapRun| progress.show(run.removed_bytes, run.removed);
         let (name, key) = self.stored_key().unzip();

@@ -73,9 +73,6 @@ pub struct Serve {
     /// first node. With cluster.members, it declares the cluster new, so the node does not wait for the others.
     #[arg(long)]
     pub found: bool,
-    /// Declare that all founders run this release, so that a new ring has its cluster version before they have met.
-    #[arg(long, hide = true, requires = "found")]
-    pub same_release: bool,
     /// With --join: replace the named node, which is permanently lost.
     #[arg(long, value_name = "NODE")]
     pub replace: Option<String>,
@@ -109,11 +106,10 @@ pub struct Serve {
 impl Serve {
     pub fn run(self) -> ExitCode {
         let (until_stdin_closes, compact_at_startup) = (self.until_stdin_closes, self.compact);
-        let founders_have_same_release = self.same_release;
         let source = self.source();
         let mut notes = source.misspelt_variables();
         let config = match source.load_with(&mut notes) {
-            Ok(config) => server::config::Config { compact_at_startup, founders_have_same_release, ..config },
+            Ok(config) => server::config::Config { compact_at_startup, ..config },
             Err(error) => {
                 notes.iter().for_each(|note| eprintln!("quorate: warning: {note}"));
                 eprintln!("quorate: {error}");
@@ -196,7 +192,11 @@ fn exit_code(error: &ServeError) -> u8 {
         ServeError::Store(_) | ServeError::Layout { .. } | ServeError::Adopt(_) | ServeError::Version(_) => EXIT_DATA,
         ServeError::Listen(_) => EXIT_ADDRESS,
         ServeError::OldCopy(_) | ServeError::OtherRing(_) => EXIT_OLD_COPY,
-        ServeError::System(_) | ServeError::Worker | ServeError::Join(_) | ServeError::Stopped => EXIT_FAILED,
+        ServeError::System(_)
+        | ServeError::Worker
+        | ServeError::Join(_)
+        | ServeError::Migration(_)
+        | ServeError::Stopped => EXIT_FAILED,
     }
 }
 

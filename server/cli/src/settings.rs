@@ -104,9 +104,6 @@ impl Settings {
         if report.fallbacks.is_some_and(|fallbacks| fallbacks.is_pending) {
             eprintln!("quorate: {SETTING_FALLBACKS} applies once an owner of every partition has confirmed it");
         }
-        if !report.in_effect {
-            eprintln!("quorate: these settings apply once the upgrade is finalized\n  next: quorate upgrade status");
-        }
         if !report.unconfirmed.is_empty() {
             eprintln!("quorate: {} did not confirm the change, and will get it later", list(&report.unconfirmed));
         }

@@ -55,9 +55,6 @@ impl Top {
     async fn busiest(&self, connection: &ClusterConnection) -> Result<Exit, CommandError> {
         let report = hot_keys::busiest(connection, self.time, usize::from(self.count)).await?;
         report.failures.iter().for_each(|(name, error)| eprintln!("{name}: {error}"));
-        if !report.outdated.is_empty() {
-            eprintln!("{}: an earlier release, which counts no groups, lists or scans", report.outdated.join(", "));
-        }
         match self.cluster.output {
             Output::Json => output::print_json(&report.as_json())?,
             Output::Table => print_busiest(&report)?,

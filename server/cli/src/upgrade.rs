@@ -2,7 +2,6 @@
 
 use admin::upgrade;
 use clap::{Args, Subcommand};
-use dynamo::upgrade::Feature;
 use reports::upgrade::{Program, UpgradeState};
 use serde_json::json;
 
@@ -12,10 +11,6 @@ use crate::{
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
-
-const REAPING_STARTS: &str = "nodes now reap deleted and expired keys automatically (see `quorate settings`). In clients \
-    older than 0.2.0, a session that knew a reaped key can fail once with `session_behind`; `quorate clients` lists \
-    the connected clients";
 
 #[derive(Debug, Subcommand)]
 pub enum Upgrade {
@@ -51,12 +46,7 @@ impl Upgrade {
                 let is_raised = version > before;
                 match cluster.output {
                     Output::Json => output::print_json(&json!({"cluster_version": version.0, "changed": is_raised}))?,
-                    Output::Table if is_raised => {
-                        output::say!("finalized: the cluster version is {version}")?;
-                        if before < Feature::Reaping.since() {
-                            eprintln!("quorate: {REAPING_STARTS}");
-                        }
-                    }
+                    Output::Table if is_raised => output::say!("finalized: the cluster version is {version}")?,
                     Output::Table => {
                         output::say!("the cluster version is already {version}; there is nothing to finalize")?
                     }
@@ -78,7 +68,12 @@ fn print_status(state: &UpgradeState, format: Output) -> Result<(), CommandError
             None => ["not responding", "-", "-", "-"].map(str::to_owned),
             Some(program @ Program { versions, .. }) => {
                 let back = program.rollback_release().unwrap_or("-");
-                [program.name(), versions.supported.to_string(), versions.prepared.to_string(), back.to_owned()]
+                [
+                    program.release.clone(),
+                    versions.supported.to_string(),
+                    versions.prepared.to_string(),
+                    back.to_owned(),
+                ]
             }
         };
         rows.push([name.clone(), release, supported, prepared, back]);

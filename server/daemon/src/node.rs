@@ -7,6 +7,7 @@
 mod bucket_settings;
 mod error;
 mod joining;
+mod migrate;
 mod opening;
 mod running;
 mod stop;

@@ -129,8 +129,9 @@ fn check_cluster(config: &Config) -> Vec<String> {
     if !(1..=REPLICAS_MAX).contains(&cluster.replicas) {
         errors.push(format!("cluster.replicas: must be 1 to {REPLICAS_MAX}"));
     }
-    let (oldest, newest) = (ClusterVersion::USERS, ClusterVersion::NEWEST);
-    if !(oldest..=newest).contains(&cluster.version) {
+    let (oldest, newest) = (ClusterVersion::OLDEST, ClusterVersion::NEWEST);
+    // Only founding uses it, and refuses a lower one. A file that founded an older ring stays valid.
+    if cluster.version > newest {
         errors.push(format!("cluster.version: must be {oldest} to {newest}, or omitted"));
     }
     if cluster.members.len() >= NODES_MAX {

@@ -332,7 +332,7 @@ impl Driver {
                 answers.push((call, RoundAnswer::Tree(node.store.answer_tree_metered(&question, &mut bytes_read))));
                 let now = node.clock.now();
                 let pause_ms = node.maintenance.limiter.charge_own(now, Cost::of_bytes(bytes_read));
-                state.scheduler.backpressure(now, call, Backpressure::Pause(pause_ms));
+                state.scheduler.backpressure(now, call, Backpressure(pause_ms));
             }
             RoundRequest::LocalRange { view, after, bytes_max } => {
                 answers.push((call, RoundAnswer::Move(node.store.read_range(&view, after, bytes_max))));

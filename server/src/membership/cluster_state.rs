@@ -47,7 +47,7 @@ pub fn save_table<T: ClusterTable>(store: &Store, table: &T) -> Result<(), OpenE
 }
 
 /// Returns the name under which a table is stored. These names are part of the on-disk format.
-fn stored_name(kind: TableKind) -> &'static str {
+pub fn stored_name(kind: TableKind) -> &'static str {
     match kind {
         TableKind::Users => "access",
         TableKind::Settings => "settings",

@@ -90,8 +90,9 @@ impl Membership {
         if own.prepared.admits(supported) || own.required_of(self.is_counted(peer)).admits(supported) {
             return Ok(());
         }
-        if version.admits(supported) {
-            // Not final: it may be a member in a layout that this node does not have yet.
+        // Not final: it may be a member in a layout that this node does not have yet. And a founder that has met no
+        // member may be the one that is wrong, so it must not stop them.
+        if version.admits(supported) || self.is_counted(peer) && self.known_peers.is_empty() {
             let message = format!(
                 "node {} is prepared for cluster version {}, which this release does not support, and accepts no \
                  new nodes running it; use release {}",
@@ -102,7 +103,7 @@ impl Membership {
             return Err(Failure::with_message(ErrorCode::Unavailable, message));
         }
         let message = format!(
-            "node {name} runs a release that is too old: it supports cluster version {supported}, and this cluster has version {version}. \
+            "node {name} runs a release that is too old for this cluster, which has version {version}. \
              No data is lost; start it with release {} on the same directory",
             release::NUMBER
         );

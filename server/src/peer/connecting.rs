@@ -79,8 +79,6 @@ pub struct PeerConnection {
     pub regions: capnp::Result<regions::Client>,
     /// What the peer calls itself.
     pub software: String,
-    /// Whether it runs release 0.2.0 or later.
-    pub reports_versions: bool,
     /// How long the peer took to answer the introduction.
     pub(crate) round_trip: Duration,
 }
@@ -281,8 +279,8 @@ async fn open_at(
     }
     membership.clock.sample(member.id, sent_tick, reply.get_system_ms(), hello.header.wall_ms);
     membership.clock.offer_agreed(member.id, sent_tick, &hello.header);
-    let supported = hello.versions.map_or(ClusterVersion::USERS, |versions| versions.supported);
-    membership.check_supported(member.id, &member.name, supported).map_err(ConnectError::PeerRejected)?;
+    let versions = hello.versions.unwrap_or(NodeVersions::UNSET);
+    membership.check_supported(member.id, &member.name, versions.supported).map_err(ConnectError::PeerRejected)?;
     if hello.header.epoch > known.ring.epoch() {
         membership.fetch_layout(hello.header.epoch, Some(hello.node));
     }
@@ -290,21 +288,18 @@ async fn open_at(
     let claim = DirectoryState { directory: hello.directory, process, positions: &hello.positions };
     membership.meet(hello.node, &claim).map_err(ConnectError::PeerRejected)?;
     membership.remember(hello.node).await.map_err(ConnectError::PeerRejected)?;
-    if let Some(versions) = hello.versions {
-        let noted = membership.note_program(hello.node, &hello.server, versions, hello.header.epoch);
-        noted.map_err(ConnectError::PeerRejected)?;
-    }
+    membership
+        .note_program(hello.node, &hello.server, versions, hello.header.epoch)
+        .map_err(ConnectError::PeerRejected)?;
     membership.peer_addresses.reached(hello.node, reached);
     let capabilities = capabilities(&connection.0, reply, process).map_err(lost)?;
-    let (software, reports_versions) = (hello.server, hello.versions.is_some());
     Ok(PeerConnection {
         connection,
         node: client,
         capabilities,
         admin: reply.get_admin(),
         regions: reply.get_regions(),
-        software,
-        reports_versions,
+        software: hello.server,
         round_trip,
     })
 }
@@ -381,10 +376,7 @@ pub fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId) -> He
             process: 0,
             expected: String::new(),
             address: String::new(),
-            versions: Some(NodeVersions {
-                supported: ClusterVersion::NEWEST,
-                ..NodeVersions::unreported(ClusterVersion::FIRST)
-            }),
+            versions: Some(NodeVersions { supported: ClusterVersion::NEWEST, ..NodeVersions::UNSET }),
         }),
     }
 }

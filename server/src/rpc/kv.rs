@@ -4,14 +4,11 @@ use std::{rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use capnp::Error;
-use control::ClusterState;
 use dynamo::{
     command::Command,
     feed::log::{ALL_BUCKETS, Page, Request},
     group::{Detail, OwnerList, Query},
-    ident::is_items_name,
     operation::{Action, ErrorCode, Failure, Operation, Reply},
-    upgrade::Feature,
 };
 use schema::{
     common_capnp::request_header,
@@ -122,9 +119,6 @@ impl Kv {
         let read = RangeRead::new(Kind::Watch, target, arrival.at).waiting_up_to(asked.wait_ms);
         let serve = async {
             changes::check(node.config.watch_bytes)?;
-            if asked.bucket.as_ref().is_some_and(|name| is_items_name(name.as_bytes())) {
-                node.membership.check_enabled(Feature::DataTypes)?;
-            }
             let page = changes::next_page(node, asked).await?;
             self.intake.check_range(&read).map(|()| page)
         };
@@ -138,7 +132,6 @@ impl Kv {
         let wait_ms = if asked.scan.is_some() { 0 } else { asked.wait_ms };
         let read = RangeRead::new(Kind::Feed, target, arrival.at).waiting_up_to(wait_ms);
         let serve = async {
-            driver.node.membership.check_enabled(Feature::StorageOptions)?;
             let page = feed::next_page(&driver.node, asked).await?;
             self.intake.check_range(&read).map(|()| page)
         };
@@ -164,7 +157,6 @@ impl Kv {
         let mut read = RangeRead::new(kind, Target::Group { bucket: &query.bucket, group: &query.group }, arrival.at);
         read.is_comparison = super::groups::is_comparison(arrival.driver, query);
         let serve = async {
-            arrival.driver.node.membership.check_enabled(Feature::DataTypes)?;
             let admitted = self.intake.quota.admit(1)?.for_client();
             Ok((super::groups::owner_list(arrival.driver, header, query, &read.index_wait).await?, admitted))
         };

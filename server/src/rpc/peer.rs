@@ -91,7 +91,7 @@ impl Peer {
     /// Charges the work of a maintenance call to this node's rate limit. The header tells the caller how long to pause.
     fn paced_header(&self, arrival: &Arrival<'_>, cost: Cost) -> ReplyHeader {
         let node = &self.driver.node;
-        let paced_ms = Backpressure::Pause(node.maintenance.limiter.charge(node.clock.now(), cost)).encode();
+        let paced_ms = Backpressure(node.maintenance.limiter.charge(node.clock.now(), cost)).encode();
         ReplyHeader { paced_ms, ..arrival.reply_header(self.share.limit()) }
     }
 

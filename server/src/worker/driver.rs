@@ -31,7 +31,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control::ClusterState;
 use dynamo::{
     command::Command,
     coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
@@ -148,8 +147,6 @@ pub struct Driver {
 /// The state that changes while effects are executed.
 struct State {
     coordinator: Coordinator,
-    /// The cluster version that the coordinator was last given.
-    version: ClusterVersion,
     /// The term of the role that the coordinator was last given.
     role_version: u64,
     region_work: Vec<RegionWork>,
@@ -219,7 +216,6 @@ impl Driver {
         config.timeout_max_ms = u64::from(node.config.deadlines.maximum_ms);
         let state = State {
             coordinator: Coordinator::new(config),
-            version: ClusterVersion::FIRST,
             role_version: 0,
             region_work: Vec::new(),
             clients: PendingCalls::new(),
@@ -246,7 +242,7 @@ impl Driver {
             ring_snapshot: RefCell::new(Arc::clone(&known)),
             state: RefCell::new(state),
             corrupt_published: Cell::new(0),
-            version: Cell::new(ClusterVersion::FIRST),
+            version: Cell::new(ClusterVersion::OLDEST),
             slow_log: SlowLog::new(),
             disk_told_ms: Cell::new(0),
             earlier: Notify::new(),
@@ -372,10 +368,6 @@ impl Driver {
         let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
         let mut for_others = proposers::ForOthers::new();
         self.advance(|now, state, effects| {
-            if state.version < ClusterVersion::NEWEST {
-                state.version = self.node.membership.own_versions().cluster;
-                state.coordinator.set_version(state.version);
-            }
             state.coordinator.set_custody(self.node.membership.custody());
             self.report_disk_wait(state);
             if let Some(client) = state.clients.companion(call.ticket(first)) {

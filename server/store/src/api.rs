@@ -1,7 +1,7 @@
 //! The public API: [`crate::Store`] and its methods, with one module per subject. The methods span all shards, the
 //! hints and the data directory.
 
-mod cluster_state;
+pub(crate) mod cluster_state;
 pub(crate) mod cold_reads;
 mod compaction_schedule;
 pub(crate) mod compactor;

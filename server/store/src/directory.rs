@@ -27,8 +27,8 @@
 //! Data of formats 3 and 4 is valid in format 5. Every shard first gets an empty `blocks` table, which those formats
 //! ignore. Then the format number changes, and only then are the journals replayed, which writes blocks.
 //!
-//! Formats 6 and 7 are format 5 at cluster versions 3 and 4 ([`dynamo::upgrade`]). Only [`Directory::prepare`] sets
-//! them. Opening a directory never does, because that would prevent a rollback to the previous release.
+//! Formats 6 to 8 are format 5 at cluster versions 3 to 5 ([`dynamo::upgrade`]). Only [`Directory::prepare`] sets them.
+//! Opening a directory never does, because that would prevent a rollback, even after an offline dump.
 
 use std::{
     cell::Cell,
@@ -69,10 +69,10 @@ use crate::{
 /// migrated to it.
 const FORMAT_LINE: &str = "quorate data directory, format 5";
 
-/// The format of a directory that is prepared for [`ClusterVersion::SETTINGS`].
+/// The format of a directory that is prepared for cluster version 3.
 const FORMAT_LINE_6: &str = "quorate data directory, format 6";
 
-/// The format of a directory that is prepared for [`ClusterVersion::FENCES`].
+/// The format of a directory that is prepared for [`ClusterVersion::OLDEST`].
 const FORMAT_LINE_7: &str = "quorate data directory, format 7";
 
 /// The format of a directory that is prepared for [`ClusterVersion::CONDITIONS`].
@@ -170,6 +170,14 @@ impl Directory {
 
     /// What the store in a directory belongs to; `None` if none was ever created there. Holds the lock meanwhile.
     pub(crate) fn read_identity(directory: &Path) -> Result<Option<StoreIdentity>, OpenError> {
+        Self::read_unopened(directory, read_identity)
+    }
+
+    /// Reads the node's metadata of a store in any format, and changes nothing in it. `None` if there is no store.
+    pub(crate) fn read_unopened<T>(
+        directory: &Path,
+        read: impl FnOnce(&Path, &Environment) -> Result<T, OpenError>,
+    ) -> Result<Option<T>, OpenError> {
         if !Self::exists(directory) {
             return Ok(None);
         }
@@ -181,7 +189,7 @@ impl Directory {
             return Err(OpenError::Missing { path: path.join(DATA_FILE) });
         }
         let node = with_ballast_released(&root, || Environment::open(&path, NODE_MAP_BYTES))?;
-        read_identity(&path, &node).map(Some)
+        read(&path, &node).map(Some)
     }
 
     pub(crate) fn reservation(directory: &Path) -> Result<Option<String>, OpenError> {
@@ -281,7 +289,7 @@ impl Directory {
     pub(crate) fn prepared_at_open(&self) -> ClusterVersion {
         match self.format {
             Format::Prepared(version) => version,
-            Format::Current | Format::WithoutBlocks | Format::WithoutJournals => ClusterVersion::USERS,
+            Format::Current | Format::WithoutBlocks | Format::WithoutJournals => ClusterVersion::UNSET,
         }
     }
 
@@ -289,8 +297,7 @@ impl Directory {
     /// to make space for that.
     pub(crate) fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
         let line = match version {
-            ClusterVersion::SETTINGS => FORMAT_LINE_6,
-            ClusterVersion::FENCES => FORMAT_LINE_7,
+            ClusterVersion::OLDEST => FORMAT_LINE_7,
             ClusterVersion::CONDITIONS => FORMAT_LINE_8,
             _ => unreachable!("cluster version {version} has no directory format of its own"),
         };
@@ -560,9 +567,8 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
     };
     match text.lines().next().unwrap_or_default() {
         FORMAT_LINE_8 => Ok(Format::Prepared(ClusterVersion::CONDITIONS)),
-        FORMAT_LINE_7 => Ok(Format::Prepared(ClusterVersion::FENCES)),
-        FORMAT_LINE_6 => Ok(Format::Prepared(ClusterVersion::SETTINGS)),
-        FORMAT_LINE => Ok(Format::Current),
+        FORMAT_LINE_7 => Ok(Format::Prepared(ClusterVersion::OLDEST)),
+        FORMAT_LINE | FORMAT_LINE_6 => Ok(Format::Current),
         FORMAT_LINE_3 | FORMAT_LINE_4 => Ok(Format::WithoutBlocks),
         FORMAT_LINE_2 => Ok(Format::WithoutJournals),
         found => Err(OpenError::OtherFormat {

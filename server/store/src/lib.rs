@@ -58,6 +58,7 @@ mod wal;
 pub mod wall_clock;
 
 pub use api::{
+    cluster_state::StoredCluster,
     cold_reads::{disk_is_busy, is_deferred},
     compactor::{CompactionScope, CompactionStatus, Compactor},
     disk_contents::{BucketContents, DiskContents},

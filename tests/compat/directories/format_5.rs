@@ -40,7 +40,7 @@ fn the_directories_open_whole_before_and_after_finalization() {
     ask(&released, &put_with_old_context);
     assert_eq!(ask(&released, "kv get c0 --bucket carts --level all").text(), "bread");
     ask(&released, "kv put c0 milk --bucket carts --level all --as-sibling");
-    check_upgrade(&released, "pending", 2, 5);
+    check_upgrade(&released, "pending", 4, 7);
 
     ask(&released, "upgrade finalize --timeout 60s");
     released.stop();

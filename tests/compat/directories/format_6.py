@@ -37,11 +37,10 @@ def test_both_regions_are_complete_before_and_after_finalization() -> None:
     model = load("expected")
     with serving():
         wait_for_data(model)
-        assert formats() == {"6"}
-        check_large_group(model, indexes=0)
+        assert formats() == {"7"}
         assert run(EU, "upgrade status")["state"] == "pending"
         run(US, "upgrade finalize")
-        assert formats() == {"7"}
+        assert formats() == {"8"}
     with serving():
         for address in (EU, US):
             assert run(address, "upgrade status")["cluster_version"] == 5
@@ -55,7 +54,7 @@ def test_both_regions_are_complete_before_and_after_finalization() -> None:
         assert run(EU, "backup create backup --key-file backup.key")["incremental"]
 
 
-@pytest.mark.parametrize(("index", "name", "version"), [(0, "expected-full", 3), (1, "expected-increment", 4)])
+@pytest.mark.parametrize(("index", "name", "version"), [(0, "expected-full", 4), (1, "expected-increment", 5)])
 def test_a_backup_is_restored(index: int, name: str, version: int) -> None:
     model = load(name)
     with Cluster(1, {"cluster.version": version}) as cluster:

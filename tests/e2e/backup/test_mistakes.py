@@ -9,7 +9,6 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
-from pathlib import Path
 
 import pytest
 from backups import Command, lines
@@ -116,21 +115,6 @@ def test_settings_that_were_removed_on_purpose_stay_removed_although_no_key_surv
         described = command("bucket describe default")
         assert (described["conflict_rule"], bool(described["limits"]["stored_bytes"])) == ("siblings", False)
         assert "old" in command.dump("--readable")[0]
-
-
-@pytest.mark.long
-def test_a_drop_by_a_released_client_is_undone(tmp_path):
-    releases = Path(binary()).resolve().parents[1] / "releases"
-    subprocess.run([ROOT / "tests/compat/build-releases", releases], check=True)
-    with Cluster(3) as cluster:
-        command = Command(cluster)
-        command("bucket set default --conflict-rule lww --yes")
-        command.fill(3)
-        command("backup create", tmp_path)
-        drop = [releases / "bab6b04b/quorate", "bucket", "drop", "default", "--yes"]
-        subprocess.run(drop, env=command.variables, check=True)
-        command("backup restore --only-missing", tmp_path)
-        assert command("bucket describe default")["conflict_rule"] == "lww"
 
 
 @pytest.mark.long

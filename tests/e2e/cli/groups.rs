@@ -164,7 +164,7 @@ fn scores_are_set_and_listed_around_a_member() {
 }
 
 #[test]
-fn scan_and_delete_point_to_groups_and_a_new_cluster_does_not_warn_of_old_clients() {
+fn scan_and_delete_point_to_groups() {
     let cluster = Cluster::start(1);
     let run = |line: &str| cluster.run(&words(line)).expect(0);
     run("kv put 1 tea --bucket views --group ann");
@@ -176,6 +176,4 @@ fn scan_and_delete_point_to_groups_and_a_new_cluster_does_not_warn_of_old_client
     });
     assert!(run("kv list --bucket views -- ann").text().contains('1'));
     assert_eq!(run("kv scan --bucket other").err, "");
-    let created = run("bucket create accounts --conflict-rule strong");
-    assert!(![created.text(), &created.err].concat().contains("42c0db0"));
 }

@@ -236,23 +236,6 @@ fn nothing_is_reaped_while_the_setting_is_off() {
 
 #[test]
 #[ignore = "long"]
-fn a_cluster_that_is_not_finalized_reaps_only_on_request() {
-    let cluster = Cluster::start_with(&Options::default().set(&["cluster.version=2"]));
-    put(&cluster, "expired", EXPIRED, Level::All);
-    assert_eq!(cluster.ask(&["settings"])["in_effect"], false);
-    cluster.run(&["settings", "set", "reap.after", "100ms", "--force"]).expect(8);
-    assert!(cluster.run(&["reap", "--yes"]).expect(8).err.contains("--bucket"));
-    wait_until("one key is reaped", || cluster.run(&["reap", "expired 0", "--bucket", BUCKET, "--yes"]).code == 0);
-    wait_for_records(&cluster, &[0, 1, 2], KEYS - 1);
-    assert_eq!(counter(&cluster, 0, "reap_audits"), 0);
-    let finalized = cluster.run(&["upgrade", "finalize"]).expect(0);
-    assert!(finalized.err.contains("reap") && finalized.err.contains("session_behind"), "{finalized:?}");
-    set(&cluster, "reap.after", "100ms");
-    wait_for_records(&cluster, &[0, 1, 2], 0);
-}
-
-#[test]
-#[ignore = "long"]
 fn while_a_node_is_down_values_are_stripped_and_nothing_is_removed() {
     let http = loopback().to_string();
     let mut cluster = ring(&[&["--http", &http], &[], &[]]);

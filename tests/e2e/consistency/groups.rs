@@ -13,11 +13,7 @@ use quorate::{
     Bucket, Client, Error, Group, Held, Level, List, Marker, NodeIndex, Page, Scanned, Session,
     bridge::{Answer, CallOptions, ListOptions, Request, ScanOptions, Waiter, WatchOptions},
 };
-use quorate_tests::{
-    TEST_TIMEOUT,
-    cluster::{Cluster, Options},
-    run,
-};
+use quorate_tests::{TEST_TIMEOUT, cluster::Cluster, run};
 
 fn key(number: usize) -> String {
     format!("{number:06}")
@@ -359,33 +355,5 @@ fn a_watch_of_a_group_resyncs_from_its_list() {
         assert_eq!(changes[0].marker, Some(Marker::Reset));
         assert!(changes[1..].iter().all(|change| change.group.as_deref() == Some(b"room")));
         assert_eq!(changes[1..].iter().map(|change| text(&change.key)).collect::<Vec<_>>(), keys(0..300));
-    });
-}
-
-#[test]
-#[ignore = "long"]
-fn groups_wait_for_a_finalized_upgrade_and_for_all_founders() {
-    let cluster = Cluster::start_with(&Options { nodes: 2, ..Options::default() }.set(&["cluster.version=2"]));
-    run(async {
-        let group = cluster.client().await.group("g");
-        let errors = [group.put("k", "v").await.err(), group.list().await.err(), group.watch().start().await.err()];
-        for error in errors.map(Option::unwrap) {
-            assert!(error.code() == "unsupported" && error.message().contains("quorate upgrade finalize"), "{error}");
-        }
-        cluster.run(&["upgrade", "finalize"]).expect(0);
-        assert_eq!(group.list().await.unwrap(), Page::default());
-        group.put("k", "v").await.unwrap();
-    });
-    crate::in_process::local(async {
-        let options = crate::in_process::Options { nodes: 3, replicas: 3, settings: Vec::new() };
-        let mut founders = crate::in_process::Cluster::plan(options);
-        (0..2).for_each(|node| founders.start_node(node));
-        let builder = Client::builder().endpoints(&founders.addresses[0].to_string()).timeout(TEST_TIMEOUT);
-        let group = builder.connect_timeout(TEST_TIMEOUT).connect().await.unwrap().group("g");
-        let early = group.put("k", "v").timeout(Duration::from_secs(1)).await.unwrap_err();
-        assert!(early.retryable() && early.message().contains("cluster version 3"), "{early}");
-        let (stored, listed, ()) =
-            tokio::join!(group.put("k", "v"), group.list().into_future(), async { founders.start_node(2) });
-        assert!(stored.is_ok() && listed.is_ok(), "{stored:?} {listed:?}");
     });
 }

@@ -91,7 +91,7 @@ export class Cluster {
       'serve', '--name', name, '--zone', `zone-${name}`, '--listen', known.listen, '--http', known.http, '--data', join(this.#folder, name),
       '--set', 'workers=1', '--set', 'shards=1', '--set', 'busy_poll=false',
       // As after a rolling upgrade that is not finalized yet.
-      '--set', 'cluster.version=2',
+      '--set', 'cluster.version=4',
       '--set', 'log.level=warn', '--set', 'cluster.secret=only for tests, long enough', '--until-stdin-closes', ...join_,
     ];
     if (this.#hasTls) {

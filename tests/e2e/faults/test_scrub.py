@@ -87,7 +87,7 @@ def test_the_age_includes_downtime_and_recovers_from_a_wrong_clock(node: Node, t
 def test_the_cursor_survives_a_rollback() -> None:
     releases = Path(os.environ.get("QUORATE_RELEASES") or Path(binary()).resolve().parents[1] / "releases")
     subprocess.run([ROOT / "tests/compat/build-releases", releases], check=True)
-    old = releases / "5880542b/quorate"
+    old = releases / "560bcc03/quorate"
     with Cluster(1, program=old) as cluster:
         [node], position = cluster.nodes, 0.0
         for number in range(KEYS):

@@ -1,4 +1,4 @@
-"""Failover and sessions between real regions, and the clients of earlier releases."""
+"""Failover and sessions between real regions, and the clients of the previous release."""
 
 import os
 import subprocess
@@ -151,15 +151,9 @@ def test_released_clients_work_in_a_secondary_and_through_promotions(world: Regi
     subprocess.run([ROOT / "tests/compat/build-releases", releases], check=True)
     eu, us = world.linked(eu=3, us=1)
     us.db.bucket("carts").put("under the lock", "0")
-    for release in ("42c0db0", "c68df649"):
-        put = [releases / release / "quorate", "kv", "put", release, "v", "--endpoints", us.cluster.endpoints]
-        subprocess.run([*put, "--timeout", "30s"], check=True)
-    wait_for(lambda: eu.db.exists("42c0db0") and eu.db.exists("c68df649"))
-
-    # The first release can't connect once there is a strong bucket.
     us.run("bucket create strong --conflict-rule strong")
     command = [sys.executable, ROOT / "tests/compat/workload.py", "old", us.cluster.endpoints, ""]
-    variables = os.environ | {"PYTHONPATH": str(releases / "c68df649/python")}
+    variables = os.environ | {"PYTHONPATH": str(releases / "560bcc03/python")}
     with subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as application:
         for successor in ("us", "eu"):
             assert application.stdout.readline()

@@ -68,8 +68,7 @@ def test_a_ring_that_only_knows_a_cancelled_join_takes_the_next_one_if_it_is_emp
     world: Regions, records: int
 ) -> None:
     # The strong bucket holds up each join. Restoring the directory has the effect of a delayed message of the first.
-    # From cluster version 4 on, it may be rejected as the old copy that it is.
-    eu, us = world.start("eu", 1, {"cluster.version": 3}), world.start("us", 1, {**STRONG, "cluster.version": 3})
+    eu, us = world.start("eu"), world.start("us", 1, STRONG)
     fill(eu, records)
     eu.add(us, "--no-wait")
     wait_for(lambda: us.status()["change"] and us.metric("store_records") == records)

@@ -208,15 +208,11 @@ fn a_dead_leader_is_removed_unless_maintenance_or_min_nodes_forbids_it() {
 }
 
 #[test]
-fn it_needs_a_finalized_cluster_and_a_minimum_size() {
+fn it_needs_a_minimum_size() {
     let mut fleet = Fleet::new();
-    fleet.options.push("--set=cluster.version=2".to_owned());
     fleet.start(0..3);
-    assert!(fleet.run("init --autopilot").expect(8).err.contains("cluster.version 3"));
     fleet.run("init").expect(0);
-    assert!(fleet.run("autopilot set --min-nodes 3").expect(8).err.contains("Finalize"));
     assert_eq!(fleet.json("autopilot status")["state"], "off");
-    fleet.run("upgrade finalize").expect(0);
     assert!(fleet.run("autopilot set").expect(8).err.contains("min-nodes is required"));
     let report = fleet.json("autopilot set --min-nodes 3 --remove-dead-after 1h");
     assert!(report["remove_dead_after_ms"] == 3_600_000 && report["join_delay_ms"] == 30_000, "{report}");

@@ -35,12 +35,8 @@ from region_clusters import Region, wait_for
 HERE = Path(__file__).parent
 SCALE = float(os.environ.get("QUORATE_PROOF", "0.1"))
 KINDS = REGISTERS + COLLECTIONS + COUNTERS + SEQUENCES
-# Release 0.2.0 has no rankings.
-OLD_KINDS = tuple(kind for kind in KINDS if kind != "ranking")
 HTTP_KINDS = (*REGISTERS, "set", "map", "counter", "ticket")
 REDIS_KINDS = ("strong", "ticket")
-# The commit and the cluster version of each release that is upgraded.
-RELEASES = {"0.2.0": ("bab6b04b", 3), "0.3.0": ("5880542b", 4)}
 # Timeouts for loads in which no call may fail, even on a busy machine.
 PATIENT = "timeout=60s&attempt_timeout=10s&connect_timeout=30s"
 
@@ -225,10 +221,10 @@ def create_buckets(region: Region) -> None:
             db.ensure_bucket(kind, conflict_rule="strong" if kind in STRONG else "last-writer-wins")
 
 
-def old_release(version: str) -> Path:
+def old_release() -> Path:
     folder = Path(os.environ.get("QUORATE_RELEASES") or Path(binary()).resolve().parents[1] / "releases")
     subprocess.run([ROOT / "tests/compat/build-releases", folder], check=True)
-    return folder / RELEASES[version][0]
+    return folder / "560bcc03"
 
 
 def upgrade(region: Region, node: Node) -> None:

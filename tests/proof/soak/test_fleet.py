@@ -8,7 +8,6 @@ from statistics import mean
 import pytest
 from applications import (
     KINDS,
-    OLD_KINDS,
     PATIENT,
     SCALE,
     Application,
@@ -37,25 +36,6 @@ SESSIONS_PER_SECOND = 100
 SESSION_BYTES = 15_500
 # From the second to the last quarter of the run. Without reaping, the factor is above 2.
 GROWTH_MAX = 1.4
-
-
-class StaggeredCluster(Cluster):
-    """Starts one node at a time. Release 0.2.0 gives every handshake one second, so when many unoptimized nodes
-    connect at once on a slow machine, their retries can keep all of them from finishing."""
-
-    def __enter__(self):
-        try:
-            for peers, node in enumerate(self.nodes):
-                # Otherwise it would serve no metrics until most nodes are up.
-                node.start("--found")
-                node.wait_for_peers(peers)
-            for node in self.nodes:
-                node.wait()
-                node.wait_for_peers(len(self.nodes) - 1)
-        except BaseException:
-            self._close()
-            raise
-        return self
 
 
 class BusyRegion(Region):
@@ -99,20 +79,18 @@ def test_disk_use_levels_off_while_nodes_are_always_down_and_disks_are_replaced(
 
 
 def test_a_large_ring_upgrades_under_load_and_then_reaps_with_a_node_down():
-    release = old_release("0.2.0")
+    release = old_release()
     with Regions() as world:
-        cluster = StaggeredCluster(40 if IS_FULL else 21, zones=ZONES, program=release / "quorate")
-        ring = start(world, cluster, version=3)
+        cluster = Cluster(40 if IS_FULL else 21, zones=ZONES, program=release / "quorate")
+        ring = start(world, cluster, version=4)
         history = world.enter_context(recording("upgrade", [ring]))
         # Small values, because the old nodes take a whole core even when they are idle.
         sessions = repeating([lambda: write_sessions(ring, 1, size=100)], 1)
-        with load(history, [ring], OLD_KINDS, release=release), sessions:
+        with load(history, [ring], KINDS, release=release), sessions:
             # In random order, so that each release leads audits of the other.
             for node in random.sample(ring.nodes, len(ring.nodes)):
                 upgrade(ring, node)
             ring.run("upgrade finalize")
-            wait_for(lambda: "ring.fallbacks" in ring.run("status", code=None))
-            ring.run("settings set ring.fallbacks 14")
             wait_for_full_audits(ring)
             ring.nodes[0].kill()
             # Keys that become due from now on were written without that node.

@@ -26,9 +26,7 @@ import redis_proxy
 from applications import (
     HTTP_KINDS,
     KINDS,
-    OLD_KINDS,
     REDIS_KINDS,
-    RELEASES,
     SCALE,
     Application,
     create_buckets,
@@ -193,11 +191,10 @@ class Mirror:
         return [replace(read, client=f"{self.region.name} feed", found=self.values.get(read.key, ())) for read in plain]
 
 
-@pytest.mark.parametrize("version", RELEASES)
-def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path, monkeypatch, version):
+def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_restore(tmp_path, monkeypatch):
     for name, value in ALLOCATOR.items():
         monkeypatch.setenv(name, value)
-    release, certs, location = old_release(version), tmp_path / "certs", tmp_path / "backups"
+    release, certs, location = old_release(), tmp_path / "certs", tmp_path / "backups"
     subprocess.run(
         [binary(), "certs", "create-ca", "--dir", certs], env=backdating(tmp_path), check=True, capture_output=True
     )
@@ -205,8 +202,8 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         world.sites = world.enter_context(BridgedSites([*NODES, *NODES["eu"], *NODES["us"]]))
         eu, us = regions = [SecureRegion(name, world, certs, release / "quorate") for name in NODES]
         history = world.enter_context(recording("soak", regions))
-        token = link(eu, us, cluster_version=RELEASES[version][1])
-        with load(history, regions, OLD_KINDS if version == "0.2.0" else KINDS, release=release, token=token):
+        token = link(eu, us, cluster_version=4)
+        with load(history, regions, KINDS, release=release, token=token):
             for region in regions:
                 for node in region.nodes:
                     upgrade(region, node)
@@ -273,7 +270,7 @@ def backdating(folder):
 
 
 def link(eu, us, cluster_version):
-    """Configures the regions as far as 0.2.0 allows. Returns the applications' token."""
+    """Configures the regions. Returns the applications' token."""
     wait_for(lambda: all(each.metric("cluster_version") == cluster_version * len(each.nodes) for each in (eu, us)))
     create_buckets(eu)
     eu.add(us)

@@ -333,7 +333,7 @@ impl ReadStage {
                     shared.counters.late_attempts += 1;
                     return self.fail(failure, state, shared);
                 }
-                if let Some(write) = self.touch_state(expires, op_id, state, shared) {
+                if let Some(write) = self.touch_state(expires, op_id, state) {
                     return Transition::Write(Box::new(write));
                 }
                 self.touch(expires, rule, state);
@@ -394,12 +394,12 @@ impl ReadStage {
     }
 
     /// The update without changes that extends a counter, set or map, if that is what was read.
-    fn touch_state(&mut self, expires: u64, op_id: OpId, state: &mut OperationState, shared: &Shared) -> Option<Write> {
+    fn touch_state(&mut self, expires: u64, op_id: OpId, state: &mut OperationState) -> Option<Write> {
         let (rule, wall_ms) = (state.consistency.rule, state.now_wall_ms);
         let read = self.merged.take_if(|merged| merged.object.has_state_to_extend(hlc::clock_of(wall_ms), expires))?;
         state.touch_receipt = Some(Box::new(state.receipt(self.read.tally.read(), self.read.tally.quorums().need())));
-        let (has_notes, read) = (shared.config.has_fences, Some(read.object));
-        let update = Some(Box::new(UpdateTerms { is_touch: true, has_notes, read, ..UpdateTerms::default() }));
+        let read = Some(read.object);
+        let update = Some(Box::new(UpdateTerms { is_touch: true, read, ..UpdateTerms::default() }));
         let content = Content::Value { bytes: Update { kind: Kind::Set, changes: Vec::new() }.encode(), hash: 0 };
         let (basis, fencing) = (MintBasis::Local, WriteFencing::default());
         Some(Write { content, basis, rule, op_id, seen_clock: 0, wall_ms, expires, update, fencing })

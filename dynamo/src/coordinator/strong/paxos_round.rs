@@ -321,9 +321,7 @@ impl PaxosRound {
     }
 
     fn round(&self, is_chosen: bool, state: &OperationState, shared: &Shared) -> Round {
-        let (may_open_lanes, lanes_max) = (shared.config.has_stamps, shared.config.lanes_max);
-        let may_mark_locks = shared.config.has_fences;
-        let rules = Rules { wall_ms: state.wall_ms(shared.now), may_open_lanes, may_mark_locks, lanes_max, is_chosen };
+        let rules = Rules { wall_ms: state.wall_ms(shared.now), lanes_max: shared.config.lanes_max, is_chosen };
         Round::new(
             self.current.above_floor(shared.role.floor_clock).as_ref().unwrap_or(&self.current),
             self.ballot,

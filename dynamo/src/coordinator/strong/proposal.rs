@@ -70,10 +70,6 @@ pub(in crate::coordinator) enum Decision {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::coordinator) struct Rules {
     pub(in crate::coordinator) wall_ms: u64,
-    /// Whether all nodes can read a register with lanes.
-    pub(in crate::coordinator) may_open_lanes: bool,
-    /// Whether all nodes recognize a retry by [`OpId::of_lock`].
-    pub(in crate::coordinator) may_mark_locks: bool,
     pub(in crate::coordinator) lanes_max: usize,
     /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version
     /// that takes effect has a majority under one ballot, which watches rely on.
@@ -121,7 +117,7 @@ impl Round {
             Mutation::Strip(clock) => return self.strip(clock),
             Mutation::Set(..) | Mutation::Add(_) => {}
         }
-        if change.op_id.is_stamped() && self.rules.may_open_lanes {
+        if change.op_id.is_stamped() {
             self.applied.open_lanes(self.clock());
         }
         let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
@@ -240,7 +236,7 @@ impl Round {
     ) -> Decision {
         let stamp = stamp.unwrap_or(0);
         let clock = hlc::next(self.rules.wall_ms, [change.seen_clock]).max(self.clock().max(stamp).saturating_add(1));
-        let op_id = if self.rules.may_mark_locks && self.locks(change) { change.op_id.of_lock() } else { change.op_id };
+        let op_id = if self.locks(change) { change.op_id.of_lock() } else { change.op_id };
         let version = Version { dot: self.ballot.dot(), op_id, clock, expires, content };
         self.value = Object::register_of(Some(version), Register::default());
         self.applied.remember(change.op_id, sum, self.rules.lanes_max);

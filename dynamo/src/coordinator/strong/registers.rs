@@ -275,7 +275,7 @@ mod tests {
         let mut registers = Registers::default();
         let touch = Change { mutation: Mutation::Touch, op_id: OpId::NONE, seen_clock: 0, expires: 1 };
         let places = [Some(touch), None].map(|change| registers.join(KEY, 0, change, 0, Tick(10)));
-        let rules = Rules { wall_ms: 0, may_open_lanes: true, may_mark_locks: true, lanes_max: 1, is_chosen: true };
+        let rules = Rules { wall_ms: 0, lanes_max: 1, is_chosen: true };
         registers.fill(KEY, &mut Round::new(&Object::new(), Ballot::default().next(1), rules), Tick(0));
         assert_eq!(places.map(|place| registers.leave(KEY, place)), [true, false]);
     }

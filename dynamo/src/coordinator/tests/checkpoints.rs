@@ -137,7 +137,7 @@ fn without_a_limit_on_fallbacks_any_node_may_have_a_hint() {
 #[test]
 fn a_node_that_was_a_custodian_in_a_forgotten_layout_is_polled_until_an_audit_clears_it() {
     let (layout, mut settings) = (with_fallbacks(37).coordinator.shared.layout().clone(), Settings::default());
-    settings.raise(ClusterVersion::FENCES);
+    settings.raise(ClusterVersion::OLDEST);
     Custody::DEFAULT.found(&mut settings);
     let (term, partition) = (
         custody_term(&layout, &settings, RegionRole::STANDALONE).unwrap(),

@@ -78,7 +78,6 @@ fn a_node_that_is_no_owner_forwards_a_write_with_its_real_w() {
 fn only_an_overwritten_write_is_announced_at_its_witness() {
     for is_overwritten in [false, true] {
         let (mut desk, own) = (distant(2), written(1, "v"));
-        desk.coordinator.shared.config.has_fences = true;
         put_with_one_copy(&mut desk, 0, 4, true);
         let held = if is_overwritten { overwritten(&own, 1, value("next")) } else { own };
         let (read, reply) = (desk.local_read(), ReplicaReply::Record(record_of(&held)));
@@ -155,7 +154,6 @@ fn a_late_reply_with_two_copies_is_retried_too() {
 fn a_put_is_retried_if_the_witness_has_a_write_that_it_missed() {
     for (pins, has_read_first) in [(0, false), (128, false), (1_000, false), (127, true), (128, true)] {
         let mut desk = distant(2);
-        desk.coordinator.shared.config.has_fences = true;
         let operation =
             Operation { address: address(), consistency: at(Level::Available), action: put_of("v", Basis::Local) };
         let operation = Command { operation, attempt: Attempts::default().next(WALL_MS, BUDGET_MS) };

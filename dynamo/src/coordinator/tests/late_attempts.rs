@@ -43,7 +43,7 @@ impl Call {
 impl Owners {
     fn new(level: Level) -> Self {
         let node = |me: u8| {
-            let desk = TestCoordinator::with(3, 3, |it| (it.me, it.has_fences) = (Some(NodeIndex(me.into())), true));
+            let desk = TestCoordinator::with(3, 3, |it| it.me = Some(NodeIndex(me.into())));
             (desk, Actors::new(Nonce([me; 32])), Object::new())
         };
         Self { nodes: [0, 1, 2].map(node), floor: Floor::default(), level, sequence: 0, step_ms: 0 }
@@ -515,11 +515,9 @@ fn an_older_clients_write_is_pinned_by_a_stand_in_and_refused_after_a_stall() {
 }
 
 #[test]
-fn healthy_writes_and_those_before_finalization_keep_the_old_record_format() {
+fn healthy_writes_need_no_guard() {
     let mut owners = Owners::new(Level::Quorum);
     owners.put(&[0, 1, 2], "first");
-    owners.nodes[1].0.coordinator.set_version(crate::upgrade::ClusterVersion::SETTINGS);
-    owners.retry("second");
     assert!(owners.nodes.iter().all(|node| node.2.guard.is_none()));
 }
 
@@ -695,7 +693,7 @@ fn an_owner_that_is_cut_off_leaves_a_put_to_the_others_only_if_the_client_reache
 #[test]
 fn a_put_that_gave_up_reading_reads_again_if_an_owner_acknowledges_it_beside_a_sibling() {
     for (has_sibling, is_gone_again) in [(false, false), (true, false), (true, true)] {
-        let mut desk = TestCoordinator::with(5, 3, |it| (it.ring, it.has_fences) = (ring_of(sloppy::ring()), true));
+        let mut desk = TestCoordinator::with(5, 3, |it| it.ring = ring_of(sloppy::ring()));
         let mut owners = Owners::new(Level::Available);
         let (action, attempt) = owners.call("new", Basis::Local).doubtful();
         let operation = Operation { address: address(), consistency: at(Level::Available), action };

@@ -196,7 +196,6 @@ fn a_refusal_reports_an_earlier_proposal() {
         voting.desk.ask(Level::Quorum, action);
         voting.decide(&[0, 1, 2])
     };
-    voting.desk.coordinator.set_version(crate::upgrade::ClusterVersion::SETTINGS);
     assert!(matches!(put(&mut voting, OpId::stamped(1, stamp)), Outcome::Stored { .. }));
     // Another proposer takes the lead, and its writes raise the watermark above the next stamp.
     let mut later = voting.acceptors[0].clone();
@@ -211,7 +210,6 @@ fn a_refusal_reports_an_earlier_proposal() {
 fn the_reaper_outbids_the_promise_of_a_rebuilt_owner_that_no_majority_needs() {
     for rebuilt in 0..NODES {
         let mut voting = Voting::new();
-        voting.desk.coordinator.set_version(crate::upgrade::ClusterVersion::FENCES);
         let delete = |voting: &mut Voting, basis| {
             voting.desk.ask(Level::Quorum, Action::Delete { basis, op_id: OpId::NONE, seen_clock: 0 });
             assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Stored { .. }));

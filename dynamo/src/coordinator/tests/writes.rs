@@ -113,7 +113,7 @@ fn a_mint_shown_to_peers_is_no_acknowledgement() {
 
 #[test]
 fn a_put_beside_siblings_returns_a_context_that_no_write_accepts() {
-    let mut desk = TestCoordinator::with(1, 1, |it| it.has_fences = true);
+    let mut desk = TestCoordinator::with(1, 1, |_| ());
     desk.put(Level::One);
     let (local, _) = desk.local_write();
     let mut both = written(1, "milk");

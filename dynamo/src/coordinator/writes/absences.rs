@@ -81,11 +81,10 @@ impl Coordinator {
 
 impl OperationState {
     /// Whether it is a put without a context that need not read first, and may replace what it has missed afterward.
-    /// Without a clock limit and write fences, a late attempt could replace later writes that way.
-    pub(in crate::coordinator) fn may_mint_again(&self, shared: &Shared) -> bool {
+    /// Without a clock limit, a late attempt could replace later writes that way.
+    pub(in crate::coordinator) fn may_mint_again(&self) -> bool {
         matches!(self.operation.action, Action::Put { basis: Basis::Local, .. })
             && self.attempt.has_limit()
-            && shared.config.has_fences
             && self.consistency.rule == ConflictRule::Siblings
             && !self.route.writes_to_majority(&self.consistency)
     }

@@ -82,7 +82,6 @@ impl WriteStage {
             write.wall_ms = state.wall_ms(shared.now);
         }
         write.fencing.pinning = match state.attempt {
-            _ if !shared.config.has_fences => Pinning::Never,
             attempt if attempt.is_retry() => Pinning::Fenced { after: attempt.after },
             // Without a pin, a write that has replaced only the first version would also drop the second.
             attempt if attempt.has_limit() => {
@@ -98,7 +97,7 @@ impl WriteStage {
         let quorums = state.route.write_quorums(&state.consistency)?;
         let has_own_version =
             write.update.is_none() && !matches!(write.fencing.undeletes, Some((Undelete::Current, _)));
-        if shared.config.has_fences && has_own_version && !bug::is_on(Bug::OverwrittenRetryNotLogged) {
+        if has_own_version && !bug::is_on(Bug::OverwrittenRetryNotLogged) {
             write.fencing.tag = OpTag::of(write.op_id);
         }
         let mut writing = Self { tag: write.fencing.tag, ..Self::new(quorums, shared.unreachable(&state.route)) };
@@ -496,7 +495,7 @@ impl WriteStage {
         receipt.durable = durable.len();
         // Reports to the witness that this put has read first, or has permanently abandoned that read. The client never
         // sees the flag.
-        receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again(shared) && !state.may_catch_up_later;
+        receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again() && !state.may_catch_up_later;
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {
             Some(MintedVersion { dot: _, clock, siblings, context }) => {
@@ -553,7 +552,7 @@ impl WriteStage {
 /// The context that a session must observe after it has written this record.
 fn unsealed_context(record: &Bytes, state: &OperationState, shared: &Shared) -> Option<Bytes> {
     let address = &state.operation.address;
-    let context = record::read_versions(address, record).filter(|_| shared.config.has_fences)?.seen().context;
+    let context = record::read_versions(address, record)?.seen().context;
     let seen = ReadContext { context, ..ReadContext::default() };
     Some(token::unseal(&token::seal(&shared.config.token_key, &address.store_key, &seen)))
 }

@@ -165,10 +165,10 @@ impl WitnessRead {
         // because it may have missed them too.
         let is_contended = self.has_read_first && object.fenced_pins() >= 2 * CONTENDED_PINS;
         let is_latest = object.versions.iter().any(|it| Some(it.op_id) == state.operation.action.op_id());
-        if state.may_mint_again(shared) && object.reveals_missed_write() && is_latest && !is_contended {
+        if state.may_mint_again() && object.reveals_missed_write() && is_latest && !is_contended {
             return Transition::Restart;
         }
-        if shared.config.has_fences && self.overwritten.is_none() {
+        if self.overwritten.is_none() {
             self.overwritten = self.missing_from(&object, &state.operation.action);
             if self.overwritten.is_some() {
                 return self.read(state, shared);

@@ -47,18 +47,21 @@ fn every_request_is_decoded_whole_or_not_at_all() {
         sweep(Scope::Pressure { caches: ["a".into(), "b".into()].into(), full: ["c*".into()].into() }),
         Step::Begin { salt: 13 },
         Step::Sweep { scope: Scope::All, horizon: Horizon { expired: 1, written: 2 }, salt: 3, blocked: [4].into() },
-        Step::Drain,
         Step::DrainTo { number: 18 },
         Step::FenceExcept { absent: Arc::new([(NodeIndex(19), 20)].into()) },
-        Step::Fence { marks: Arc::new([(NodeId(1), MARK), (NodeId(2), Mark::default())].into()) },
         Step::Release { notes: Arc::new(notes()) },
     ];
     let rules = Rules { custody_term: Some(21), has_ordered_notes: true };
     let others = [
         Request::Clock,
         Request::Hurry { full: ["c*".into()].into() },
-        Request::Open { epoch: 14, region_term: 0, departures: Arc::new(departures), rules: None },
-        Request::Open { epoch: 14, region_term: 0, departures: Arc::default(), rules: Some(rules) },
+        Request::Open {
+            epoch: 14,
+            region_term: 0,
+            departures: Arc::new(departures),
+            rules: Rules { custody_term: None, ..rules },
+        },
+        Request::Open { epoch: 14, region_term: 0, departures: Arc::default(), rules },
         Request::Poll { ticket: TICKET },
         Request::Confirm { view: VIEW, records: vec![(key(1), 15), (key(2), u128::MAX)] },
         Request::Remove { view: VIEW, clock: 16, records: vec![(key(3), 17)] },
@@ -85,8 +88,7 @@ fn every_reply_is_decoded_whole_or_not_at_all() {
     };
     let replies = [
         Reply::Clock(1),
-        Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true, mark: None },
-        Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true, mark: Some(4) },
+        Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true, mark: 4 },
         Reply::Working,
         Reply::Counted(tally),
         Reply::Begun,

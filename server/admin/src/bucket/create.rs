@@ -160,7 +160,7 @@ pub async fn replace_limits(
         return Ok(None);
     }
     let request = UsersRequest::Bucket { bucket: name.to_owned(), limits };
-    connection.ask_for_feature(async |node| node.users(request.clone()).await).await?;
+    connection.ask_in_turn(async |node| node.users(request.clone()).await).await?;
     Ok(Some(before))
 }
 

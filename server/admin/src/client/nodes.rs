@@ -8,11 +8,11 @@ use dynamo::{
     layout::{MemberState, NodeIndex},
 };
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
-use reports::{names::is_later_name, upgrade::COUNTER_CLUSTER};
+use reports::names::is_later_name;
 
 use super::{
-    ClusterConnection, ClusterOverview, Departure, Duration, Error, NodeOverview, RepairStatus, StagedPlan,
-    StatusAnswer, Transfers, classify, sleep,
+    ClusterConnection, ClusterOverview, Departure, Duration, Error, NodeOverview, RepairStatus, StagedPlan, Transfers,
+    classify, sleep,
 };
 use crate::{AdminError, ErrorKind};
 
@@ -291,49 +291,8 @@ impl ClusterConnection {
         &self,
         question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
     ) -> Result<T, RingRequestError> {
-        self.ask_these_in_turn(self.asked(), question).await
-    }
-
-    /// Like `ask_in_turn`, for a request that may need a feature which a member lacks. Nodes of release 0.1.0 don't
-    /// check for that, so they are asked only if no other node answers.
-    pub async fn ask_for_feature<T>(
-        &self,
-        question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
-    ) -> Result<T, RingRequestError> {
-        self.ask_these_in_turn(self.version_checking_nodes().await, question).await
-    }
-
-    /// Asks the nodes whose release reports this counter, or all if there are none.
-    pub async fn ask_supporting<T>(
-        &self,
-        counter: &str,
-        question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
-    ) -> Result<T, RingRequestError> {
-        self.ask_these_in_turn(self.nodes_reporting(counter).await, question).await
-    }
-
-    /// Not generic, so that its requests are compiled only once.
-    async fn version_checking_nodes(&self) -> Vec<NodeIndex> {
-        match self.ask_hedged(async |node| node.status().await).await {
-            Some(status) if !has_counter(&status, COUNTER_CLUSTER) => self.nodes_reporting(COUNTER_CLUSTER).await,
-            Some(_) | None => self.asked(),
-        }
-    }
-
-    async fn nodes_reporting(&self, counter: &str) -> Vec<NodeIndex> {
-        let asked = self.asked();
-        let replies = self.ask(&asked, async |node| node.status().await).await;
-        let reporting = replies.iter().filter(|reply| reply.answer.as_ref().is_ok_and(|it| has_counter(it, counter)));
-        Some(reporting.map(|reply| reply.index).collect::<Vec<_>>()).filter(|new| !new.is_empty()).unwrap_or(asked)
-    }
-
-    async fn ask_these_in_turn<T>(
-        &self,
-        nodes: Vec<NodeIndex>,
-        question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
-    ) -> Result<T, RingRequestError> {
         let (mut last, mut maybe_applied) = (None, false);
-        for index in nodes {
+        for index in self.asked() {
             let error = match question(self.node_with_long_timeout(index)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
@@ -363,8 +322,4 @@ impl From<RingRequestError> for AdminError {
             _ => failed.error,
         }
     }
-}
-
-fn has_counter(status: &StatusAnswer, name: &str) -> bool {
-    status.counters.iter().any(|counter| counter.name == name)
 }

@@ -39,7 +39,7 @@ pub async fn stage(
     let before = connection.staging().await?;
     let layout = connection.layout_since(before.epoch).await;
     let changes = changes(&layout, &Names::new(&layout, &before.staged), &before.staged)?;
-    let staging = connection.ask_for_feature(async |node| node.stage(changes.clone()).await).await?;
+    let staging = connection.ask_in_turn(async |node| node.stage(changes.clone()).await).await?;
     Ok(StagingReport::new(connection, staging).await)
 }
 

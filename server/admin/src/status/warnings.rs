@@ -88,11 +88,7 @@ fn reported(nodes: &[NodeStatus]) -> Vec<Finding> {
     for node in nodes {
         for finding in unreadable(node).into_iter().chain(node.warnings.iter().filter(is_new).map(Finding::reported)) {
             match findings.iter_mut().find(|known| known.text == finding.text) {
-                Some(known) => {
-                    // A node of an older release sends the same text without its code.
-                    known.code = known.code.or(finding.code);
-                    known.reporters.push(node.name.clone());
-                }
+                Some(known) => known.reporters.push(node.name.clone()),
                 None => findings.push(Finding { reporters: vec![node.name.clone()], ..finding }),
             }
         }
@@ -140,9 +136,9 @@ mod tests {
         layout::NodeIndex,
         operation::{ErrorCode, Failure},
     };
-    use reports::warnings::resolve;
+    use reports::warnings::coded;
 
-    use super::{Code, Finding, findings, json};
+    use super::{Code, Finding, WarningCode, findings, json};
     use crate::client::{Error, NodeStatus, StatusAnswer};
 
     fn of(nodes: &[NodeStatus]) -> Vec<String> {
@@ -155,25 +151,27 @@ mod tests {
             name: format!("n{number}"),
             address: String::new(),
             answer: Ok(StatusAnswer::default()),
-            warnings: resolve(Vec::new(), &warnings.iter().map(|&text| text.to_owned()).collect::<Vec<_>>()),
+            warnings: warnings.iter().map(|&text| coded(WarningCode::Other, "", text.to_owned())).collect(),
             repair: None,
         }
     }
 
     #[test]
     fn that_a_node_does_not_answer_is_not_repeated_by_its_peers() {
-        for warning in ["node n9 is down, as seen from here", "node n9 does not answer in time, as seen from here"] {
-            let answer = Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, "no answer")));
-            let texts = of(&[node(1, &[warning, "own"]), NodeStatus { answer, ..node(9, &[]) }]);
-            assert_eq!(texts.len(), 2, "{texts:?}");
-            assert!(texts[0].starts_with("n9 is not responding: ") && texts[1] == "warning: n1: own", "{texts:?}");
-        }
+        let answer = Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, "no answer")));
+        let mut peer = node(1, &["own"]);
+        peer.warnings.push(coded(WarningCode::PeerUnreachable, "n9", "node n9 is down".to_owned()));
+        let texts = of(&[peer, NodeStatus { answer, ..node(9, &[]) }]);
+        assert_eq!(texts.len(), 2, "{texts:?}");
+        assert!(texts[0].starts_with("n9 is not responding: ") && texts[1] == "warning: n1: own", "{texts:?}");
     }
 
     #[test]
-    fn a_line_ends_with_its_code_unless_an_older_node_sent_none() {
-        let mut nodes = [node(1, &["common", "own"]), node(2, &[])];
-        nodes[1].warnings.push(Code::SlowDisk.warning("common").into());
+    fn a_line_ends_with_its_code_if_it_has_one() {
+        let mut nodes = [node(1, &["own"]), node(2, &[])];
+        for node in &mut nodes {
+            node.warnings.insert(0, Code::SlowDisk.warning("common").into());
+        }
         let lines = Vec::from_iter(findings(&nodes).iter().map(ToString::to_string));
         assert_eq!(lines, ["warning: n1 and n2: common [slow_disk]", "warning: n1: own"]);
         let expected = json!({"code": "other", "node": null, "text": "own", "reported_by": ["n1"]});

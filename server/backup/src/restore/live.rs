@@ -12,7 +12,7 @@ use admin::{
     backup::{BackupAction, BackupReport, FORGOTTEN_DROPS, drop_hash},
     bucket::create::{await_quota, is_empty, replace_limits},
     client::{Context, Error, Limits, clock_now},
-    format, upgrade,
+    format,
 };
 use dynamo::{
     access::AccessTable,
@@ -21,7 +21,6 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule},
     operation::{Address, Sibling},
     token::{self, Undelete},
-    upgrade::Feature,
 };
 use quorate::buckets::{Compression, OptionChange, WhenFull, rule_name};
 
@@ -59,11 +58,6 @@ impl Restore<'_> {
             return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was changed")));
         }
         self.check_version().await?;
-        if options.is_only_missing && upgrade::query(connection).await.version() < Feature::Fences.since() {
-            let message =
-                format!("--only-missing needs cluster version {}; nothing was changed", Feature::Fences.since());
-            return Err(refused(message).next("upgrade every node, then run `quorate upgrade finalize`"));
-        }
         let verified = self.verify().await?;
         if self.source.damage.borrow().is_empty() {
             check_found(selection, &verified)?;

@@ -10,6 +10,7 @@ use dynamo::{
     hlc,
     ident::NodeId,
     settings::Settings,
+    upgrade::ClusterVersion,
 };
 use server::membership::cluster_state::{load_table, save_table};
 use store::{Store, StoreConfig};
@@ -63,7 +64,9 @@ impl Recover {
         let change = UserChange { name, grant, add_token: Some(stored), ..UserChange::default() };
         // The same ID that the node uses in the timestamps of its own changes.
         let me = NodeId(identity.node.0 ^ identity.cluster);
-        table.apply(change, version, hlc::wall_ms_of(client::clock_now()), me).map_err(failed)?;
+        // The release of a directory that was not migrated yet must still be able to read the table.
+        let apply = if version < ClusterVersion::OLDEST { AccessTable::change_user } else { AccessTable::apply };
+        apply(&mut table, change, hlc::wall_ms_of(client::clock_now()), me).map_err(failed)?;
         save_table(&store, &table).map_err(failed)?;
         output::print_line(token)?;
         Ok(Exit::Done)

@@ -17,7 +17,7 @@ use dynamo::{
     layout::{BucketProperties, ConflictRule, Level},
 };
 
-use super::{old_clients, show_on, storage_text};
+use super::{show_on, storage_text};
 use crate::{
     arguments::{self, Cluster},
     auth::LimitArguments,
@@ -159,7 +159,6 @@ impl Create {
         let properties = checked(self.properties.apply(BucketProperties::default()))?;
         client::with_connection(&self.cluster, async |connection| {
             check_absent(connection, name).await?;
-            old_clients::warn(connection, &properties).await;
             create(connection, name, &properties, limits, self.options.change()).await?;
             show_on(connection, self.cluster.output, Some(name)).await
         })
@@ -187,7 +186,6 @@ impl Set {
             Ok(properties)
         };
         let done = client::with_connection(&self.cluster, async |connection| {
-            old_clients::warn(connection, &self.properties.apply(BucketProperties::default())).await;
             if !self.yes {
                 self.properties.check_rule_change(connection, name).await?;
             }

@@ -10,14 +10,13 @@ use dynamo::{
     layout::{Layout, Member},
     operation::{ErrorCode, Failure},
     reap,
-    upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::future::join_all;
 use reports::autopilot::NodeReport;
 use schema::convert::{
-    BallotRequest, ExportPage, ExportRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply,
-    SettingsRequest, StageReply, decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure,
-    encode_audit_request, encode_stage,
+    BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
+    decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure, encode_audit_request,
+    encode_stage,
 };
 use server::{
     membership::fetching::Source,
@@ -96,26 +95,6 @@ impl NodeHost {
         Source { name: &member.name, ask, fetches: &self.fetches }
     }
 
-    /// Reads a page of another owner's records. `wait` includes the time to connect.
-    pub(crate) async fn export(
-        &self,
-        to: &Member,
-        question: &ExportRequest,
-        wait: Duration,
-    ) -> Result<ExportPage, Failure> {
-        let call = async {
-            let connection = self.connection(to).await?;
-            let mut request = connection.admin.as_ref().map_err(|error| self.lost(to, error))?.export_records_request();
-            question.encode(request.get().init_request());
-            let reply = self.reply(to, request.send().promise).await?;
-            ExportPage::decode(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)
-        };
-        timeout(wait, call).await.unwrap_or_else(|_| {
-            self.connections.borrow_mut().remove(&to.id);
-            Err(unanswered(to, "it does not answer"))
-        })
-    }
-
     /// Syncs the user table with a node. Returns that node's table (merged with `table` if that is sent), or nothing if
     /// the hashes match, and whether that node has yet to receive the cluster's users.
     pub(crate) async fn access(&self, to: &Member, hash: u128, table: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
@@ -125,15 +104,7 @@ impl NodeHost {
         self.header().encode(question.reborrow().init_header());
         question.set_hash(&hash.to_be_bytes());
         question.set_table(table);
-        let sent = request.send().promise;
-        let answered = capnp::capability::Promise::from_future(async move {
-            match sent.await {
-                // Release 42c0db0, which has no users.
-                Err(error) if error.kind == capnp::ErrorKind::Unimplemented => Ok(None),
-                reply => reply.map(Some),
-            }
-        });
-        let Some(reply) = self.reply(to, answered).await? else { return Ok((Vec::new(), false)) };
+        let reply = self.reply(to, request.send().promise).await?;
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
         decode_optional_failure(reply.has_error(), reply.get_error())?;
         Ok((reply.get_table().map_err(|error| self.lost(to, &error))?.to_vec(), reply.get_pending()))
@@ -165,7 +136,7 @@ impl Peers for NodeHost {
             let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
             StageReply::decode(reply).map(|decoded| (decoded, reply.get_is_same()))
         };
-        let probed = match connection.reports_versions && changes.len() + departures.len() > INLINE_BYTES_MAX {
+        let probed = match changes.len() + departures.len() > INLINE_BYTES_MAX {
             true => Some(exchange(&[], &[]).await?),
             false => None,
         };
@@ -176,21 +147,11 @@ impl Peers for NodeHost {
         if is_same {
             reply.departures = Departures::decode(departures);
         }
-        if !connection.reports_versions {
-            // The two releases that report no versions answer `hello` alike, but only the later one sends its time here.
-            let supported = if reply.wall_ms > 0 { ClusterVersion::USERS } else { ClusterVersion::FIRST };
-            let (versions, epoch) = (NodeVersions::unreported(supported), reply.rebalance_report.epoch);
-            self.note_program(to.id, &connection.software, versions, epoch)?;
-        }
         Ok(reply)
     }
 
     async fn send_settings(&self, to: &Member, question: &SettingsRequest) -> Result<SettingsReply, Failure> {
         let connection = self.connection(to).await?;
-        if !connection.reports_versions {
-            let message = format!("node {} runs a release without cluster settings; the request was not sent", to.name);
-            return Err(Failure::with_message(ErrorCode::Unsupported, message));
-        }
         let mut request = connection.capabilities.peer.settings_request();
         question.encode(&self.header(), request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;

@@ -29,6 +29,9 @@ pub enum ServeError {
         .0.display()
     )]
     NoRing(PathBuf),
+    /// The cluster can't be raised to the oldest version that this release runs.
+    #[error("{0}")]
+    Migration(String),
     /// A signal cancelled startup.
     #[error("stopped by a signal during startup; nothing was done")]
     Stopped,
@@ -64,7 +67,7 @@ pub enum ServeError {
     /// The store can't adopt the partitions that this node owns.
     #[error("the store can't adopt the node's partitions: {}", .0.message)]
     Adopt(Failure),
-    /// A new data directory can't be prepared for the cluster version.
+    /// The data directory can't be prepared for the cluster version.
     #[error("{}", .0.message)]
     Version(Failure),
     /// Binding the listen address failed.

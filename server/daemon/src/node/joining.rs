@@ -31,7 +31,7 @@ use tokio::{
 };
 use wire::{Resolver, Tls};
 
-use super::{ServeError, StartCancellation, waiting::WaitingNode};
+use super::{ServeError, StartCancellation, migrate, waiting::WaitingNode};
 use crate::identity::naming;
 
 /// How often to log that the node is waiting.
@@ -132,7 +132,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, ServeErr
 }
 
 /// The seeds without this node, so that all nodes can share one list.
-fn seeds(config: &Config) -> impl Iterator<Item = &str> {
+pub(super) fn seeds(config: &Config) -> impl Iterator<Item = &str> {
     let (own, listen) = (config.own_address(), config.listen.to_string());
     config.join.through.iter().map(String::as_str).filter(move |address| *address != own && *address != listen)
 }
@@ -217,18 +217,32 @@ async fn ask_all(
     }
 }
 
-/// Asks the node at an address for its newest layout.
-async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> Result<Layout, JoinError> {
-    let stream = dial(address, tls, config.tls.optional, ATTEMPT_TIMEOUT).await.map_err(transient)?;
+/// Introduces this node as one without a data directory, which changes nothing in the other.
+pub(super) async fn greet(
+    config: &Config,
+    tls: Option<&Tls>,
+    me: NodeId,
+    address: &str,
+) -> Result<(HelloReply, peer::Client, CloseOnDrop), Failure> {
+    let stream = dial(address, tls, config.tls.optional, ATTEMPT_TIMEOUT).await.map_err(unavailable)?;
     let limits = wire::Limits::client(config.value_bytes_max as usize);
     let (client, connection): (node::Client, _) = wire::connect(stream, limits, wire::Budget::new(BUDGET_BYTES));
-    let _connection = CloseOnDrop(connection);
+    let connection = CloseOnDrop(connection);
     let mut request = client.hello_request();
     outsider_introduction(config, &config.cluster.secret, me).encode(request.get().init_request());
-    let response = request.send().promise.await.map_err(transient)?;
-    let reply = response.get().and_then(|response| response.get_reply()).map_err(transient)?;
-    HelloReply::decode(reply).map_err(refused)?;
-    let peer = reply.get_peer().map_err(transient)?;
+    let response = request.send().promise.await.map_err(unavailable)?;
+    let reply = response.get().and_then(|response| response.get_reply()).map_err(unavailable)?;
+    Ok((HelloReply::decode(reply)?, reply.get_peer().map_err(unavailable)?, connection))
+}
+
+fn unavailable(error: impl ToString) -> Failure {
+    Failure::with_message(ErrorCode::Unavailable, error.to_string())
+}
+
+/// Asks the node at an address for its newest layout.
+async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> Result<Layout, JoinError> {
+    let (hello, peer, _connection) = greet(config, tls, me, address).await.map_err(refused)?;
+    migrate::version_of(&hello).map_err(JoinError::Permanent)?;
     let mut bytes: Vec<u8> = Vec::new();
     let mut epoch = 0;
     loop {

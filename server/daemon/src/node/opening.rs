@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use control::{ClusterState, state::reaping::ReapState};
-use dynamo::{custody::Custody, ident::NodeId, layout::Layout, operation::Failure, upgrade::Feature};
+use dynamo::{custody::Custody, ident::NodeId, layout::Layout, settings::Settings};
 use server::{
     access::Access,
     config::{Config, MemoryLimit},
@@ -21,7 +21,7 @@ use server::{
 use store::{CompactionScope, Store, StoreConfig};
 use wire::Tls;
 
-use super::{Node, ServeError, StartCancellation, bucket_settings, joining, waiting::Reservation};
+use super::{Node, ServeError, StartCancellation, bucket_settings, joining, migrate, waiting::Reservation};
 use crate::{
     background::{discovery::is_restart_confirmed, secrets},
     identity::{address::choose_own_address, naming::resolve_name},
@@ -47,12 +47,16 @@ impl Node {
             }
         };
         let has_data = founding.is_none();
+        let founding_version = match &founding {
+            Some(layout) => migrate::founding_version(&config, tls.as_deref(), layout, id)?,
+            None => migrate::check(&config, tls.as_deref(), id).map(|()| None)?,
+        };
         store::wall_clock::set_trusted(false);
         let store = Store::open(&StoreConfig {
             directory: config.data.clone(),
             cluster: cluster_id(&config.cluster.name),
             node: id,
-            initial_layout: founding,
+            initial_layout: founding.as_ref().map(Layout::encode),
             shards: (config.shards > 0).then_some(config.shards),
             max_bytes: (config.max_bytes > 0).then_some(config.max_bytes),
             cache_bytes: config.cache_bytes,
@@ -72,7 +76,7 @@ impl Node {
         check_name(ring.newest(), id, &config)?;
         bucket_settings::check(ring.newest(), &config)?;
         let reservation = Reservation::read(&config)?;
-        let is_founder = !has_data && ring.newest().index_of(id).is_some();
+        let is_founder = founding_version.is_some();
         if has_data && config.join.found {
             tracing::warn!(target: LOG, "this node has a ring; remove --found, or it founds another if it loses its disk");
         }
@@ -90,18 +94,20 @@ impl Node {
         let were_writers_released = store.claim_writers()?;
         let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
-        // Founders never need to roll back. The ring reaches their version once they have all connected.
-        if is_founder {
-            let version = config.cluster.version;
-            let custody = if version >= Feature::Custodians.since() { Custody::DEFAULT } else { Custody::OFF };
-            membership.edit_settings(Some(version), |settings| custody.found(settings)).map_err(ServeError::Version)?;
-            if config.founders_have_same_release {
-                membership.raise_version(config.cluster.version).map_err(ServeError::Version)?;
-            }
+        if let Some(version) = founding_version {
+            let found = |settings: &mut Settings| {
+                settings.raise(version);
+                Custody::DEFAULT.found(settings);
+            };
+            membership.edit_settings(None, found).map_err(ServeError::Version)?;
         }
+        migrate::raise(&membership)?;
         if let Some(reservation) = reservation {
-            if reservation.id == id.0 && membership.me().is_some() {
-                finish_init(&membership, &config, &reservation).map_err(ServeError::Version)?;
+            if let Some(action) = &reservation.autopilot
+                && reservation.id == id.0
+                && membership.me().is_some()
+            {
+                control::autopilot::requests::store(&membership, action).map_err(ServeError::Version)?;
             }
             store.end_reservation()?;
         }
@@ -111,8 +117,7 @@ impl Node {
         membership.warn_if_not_active();
         let membership = Arc::new(membership);
         let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership), &config)?);
-        let has_regions =
-            membership.regions.role().is_linked && membership.own_versions().cluster >= Feature::Fences.since();
+        let has_regions = membership.regions.role().is_linked;
         let node = Self::compose(config, tls, access, Arc::clone(&store), clock, membership);
         match secrets::rotates_itself(&node.maintenance.config) {
             true => joining::block_on(secrets::resume(&node.maintenance.connector))?,
@@ -167,12 +172,6 @@ impl Node {
     }
 }
 
-/// `init` has checked that all founders have the same version, so they need not connect to each other first.
-fn finish_init(membership: &Membership, config: &Config, reservation: &Reservation) -> Result<(), Failure> {
-    membership.raise_version(config.cluster.version)?;
-    reservation.autopilot.iter().try_for_each(|action| control::autopilot::requests::store(membership, action))
-}
-
 /// Compacts data files before the node serves. A file that can't be compacted is logged, and used as it is.
 fn compact(store: &Store, config: &Config, stop: &StartCancellation) -> Result<(), ServeError> {
     if config.compact_at_startup {
@@ -216,7 +215,7 @@ fn found(
     config: &Config,
     tls: Option<&Arc<Tls>>,
     stop: &StartCancellation,
-) -> Result<(NodeId, Option<Vec<u8>>), ServeError> {
+) -> Result<(NodeId, Option<Layout>), ServeError> {
     let knows_ring = config.join.found || !config.join.through.is_empty() || !config.cluster.members.is_empty();
     if config.is_on_network() && !knows_ring {
         return Err(ServeError::NoRing(config.data.clone()));
@@ -232,7 +231,7 @@ fn found(
     let layout = found.map_or_else(|| first_layout(config, me), Ok)?;
     // A founder that has missed changes of its ring replaces itself, like any node with an empty disk.
     let me = if layout.epoch > 1 { drawn_id().map_err(ServeError::System)? } else { me };
-    Ok((me, Some(layout.encode())))
+    Ok((me, Some(layout)))
 }
 
 /// Warns of a new ring, so that an operator does not mistake it for the node's previous one.

@@ -13,7 +13,6 @@ use dynamo::{
     ident::NodeId,
     layout::Layout,
     operation::{ErrorCode, Failure},
-    upgrade::Feature,
 };
 use reports::autopilot::AutopilotAction;
 use schema::{
@@ -159,9 +158,6 @@ impl WaitingNode {
         let invalid = |why: String| Failure::with_message(ErrorCode::InvalidRequest, why);
         if let Some(action) = &reservation.autopilot {
             action.check()?;
-            if self.config.cluster.version < Feature::Autopilot.since() {
-                return Err(invalid(format!("the autopilot needs cluster.version {}", Feature::Autopilot.since())));
-            }
         }
         let layout = layout_of_founders(&self.config, founders.into_iter().map(Into::into).collect());
         let layout = layout.map_err(|error| invalid(error.to_string()))?;

@@ -127,13 +127,7 @@ impl RegionClient {
             request.get().set_step(step.into());
             request.get().set_version(target.0);
             let sent = timeout(FINALIZE_TIMEOUT, request.send().promise).await;
-            let response = sent.map_err(|_| unavailable("no response"))?.map_err(|error| match error.kind {
-                capnp::ErrorKind::Unimplemented => Failure::new(
-                    ErrorCode::Unsupported,
-                    "a node runs 0.2.0; nothing was changed. Upgrade every node first",
-                ),
-                _ => unavailable(error),
-            })?;
+            let response = sent.map_err(|_| unavailable("no response"))?.map_err(unavailable)?;
             decode_finalized(response.get().and_then(|response| response.get_reply()).map_err(unavailable)?)
         };
         exchange.await.map(drop).map_err(|failure| {
@@ -289,7 +283,7 @@ fn candidates<'r>(region: &'r Region, own: &[Member], offset: usize) -> Vec<&'r 
     addresses
 }
 
-fn addresses_of(region: &Region) -> impl Iterator<Item = &String> {
+pub(crate) fn addresses_of(region: &Region) -> impl Iterator<Item = &String> {
     region.endpoints.iter().chain(&region.ring.addresses)
 }
 

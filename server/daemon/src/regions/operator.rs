@@ -1,17 +1,10 @@
 //! Handles the `Admin.regions` RPC, with which operators add, remove and promote regions and query their status.
 
-use control::{
-    regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report},
-    upgrade,
-};
-use dynamo::{
-    operation::{ErrorCode, Failure},
-    upgrade::Feature,
-};
+use control::regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report};
+use dynamo::operation::{ErrorCode, Failure};
 use reports::regions::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport};
 
 use super::Shared;
-use crate::host::NodeHost;
 
 pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<RegionsReport, Failure> {
     let command = match action {
@@ -33,7 +26,6 @@ pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<
         let message = "this region is still joining; nothing was changed. Send the command to an active region";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
-    upgrade::require(&NodeHost::new(node), Feature::Regions, false).await?;
     replicator.command(command).await.map_err(|failure| match failure.code {
         // This error is about the other region's endpoints, not the caller's connection.
         ErrorCode::WrongCluster => Failure { code: ErrorCode::InvalidRequest, ..failure },

@@ -13,18 +13,14 @@ mod settings;
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
 use capnp::Error;
-use control::{
-    ring::{buckets, commit, descriptions, overview, plan, rollout},
-    upgrade,
-};
+use control::ring::{buckets, commit, descriptions, overview, plan, rollout};
 use dynamo::{
-    access::{Limits, Role},
+    access::Role,
     ident::NodeId,
     layout::{ConflictRule, View},
     operation::{Address, ErrorCode, Failure},
     record,
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
-    upgrade::Feature,
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use reports::{
     compact::{CompactReport, CompactRequest},
@@ -34,11 +30,10 @@ use schema::{
     admin_capnp::{admin, plan_reply},
     convert::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, ExportPage, ExportRequest,
-        INSPECT_BYTES_MAX, InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, ReplyHeader,
+        INSPECT_BYTES_MAX, InspectedRecord, Inspection, ReapManyRequest, RepairRun, RepairStatus, ReplyHeader,
         SetBucket, StagedPlan, TokenOnly, Users, UsersRequest, decode_absent, decode_changes, decode_forget,
-        decode_import, decode_inspect, decode_json_request, decode_long_json_request, decode_reap, encode_drained,
-        encode_finalized, encode_forgotten, encode_history, encode_imported, encode_json_reply, encode_reapable,
-        encode_reaped,
+        decode_import, decode_inspect, decode_json_request, decode_long_json_request, encode_drained, encode_finalized,
+        encode_forgotten, encode_history, encode_imported, encode_json_reply, encode_reapable,
     },
 };
 use server::{
@@ -63,9 +58,6 @@ pub(super) struct Admin {
     turn: Mutex<()>,
     /// True once this connection's export of records has been written to the audit log.
     has_exported: Cell<bool>,
-    /// Buckets that a 0.2.0 client may be about to drop; see [`Self::infer_drop`].
-    checked_buckets: backups::CheckedBuckets,
-    page_merger: backups::PageMerger,
     buckets: BucketPages,
 }
 
@@ -73,9 +65,8 @@ impl Admin {
     /// Makes the interface for a connection.
     pub(super) fn new(driver: Rc<Driver>, connection: ConnectionHandle, caller: Option<Rc<Caller>>) -> Self {
         let buckets = BucketPages::new(&driver, caller.clone());
-        let (turn, has_exported, checked_buckets) = Default::default();
-        let page_merger = backups::PageMerger::new(&driver.node);
-        Self { driver, connection, caller, buckets, turn, has_exported, checked_buckets, page_merger }
+        let (turn, has_exported) = Default::default();
+        Self { driver, connection, caller, buckets, turn, has_exported }
     }
 
     /// Writes an action to the audit log.
@@ -100,7 +91,6 @@ impl Admin {
         if let Some(caller) = &self.caller {
             caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
-        self.infer_drop(&change).await?;
         let action = descriptions::bucket(&change.bucket, &change.properties);
         if node.membership.regions.role().is_linked {
             return self.set_bucket_in_regions(change, action).await;
@@ -146,15 +136,6 @@ impl Admin {
         if !matches!(request, UsersRequest::List) {
             node.membership.regions.role().check_open()?;
         }
-        // Revocations skip the version check, so that a leaked token can always be removed.
-        let adds = match &request {
-            UsersRequest::List => false,
-            UsersRequest::User(change) => !change.only_takes_away(),
-            UsersRequest::Bucket { limits, .. } => *limits != Limits::default(),
-        };
-        if adds {
-            upgrade::require(&NodeHost::new(node), Feature::Users, node.access.is_in_use()).await?;
-        }
         let (access, action) = (Arc::clone(&node.access), describe(&request));
         // Audit afterwards, when the names have been validated.
         unblocked(move || access.users(request)).await.inspect(|_| self.audit(action))
@@ -164,7 +145,6 @@ impl Admin {
         self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
         let node = &self.driver.node;
         node.membership.regions.role().check_open()?;
-        upgrade::require(&NodeHost::new(node), Feature::TokenOnlyUsers, false).await?;
         let method = if change.is_token_only { "token" } else { "any" };
         let (access, action) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));
         let changed = unblocked(move || access.set_token_only(&change).and_then(|()| access.users(UsersRequest::List)));
@@ -258,60 +238,6 @@ impl Admin {
         let is_owner = self.owns(view);
         let leaving = usize::from(!is_owner && self.driver.node.store.has_leftover_records(&view));
         Ok(u32::try_from(running + repairs + leaving).unwrap_or(u32::MAX))
-    }
-
-    /// Reaps a record without an audit, if nothing on this node prevents it. The caller has checked the other nodes.
-    async fn remove(&self, reap: &Reap) -> Result<bool, Failure> {
-        self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;
-        let view = self.view(&reap.address);
-        let refused = |message: String| Failure {
-            retryable: true,
-            ..Failure::with_message(ErrorCode::Unavailable, format!("{message}; nothing was removed here"))
-        };
-        let since = self.driver.ring_snapshot().layout().spans.of(view.prefix).since;
-        if (view.lo, view.hi) != (since, since) {
-            return Err(refused(
-                "the key's partition is moving, and a previous owner may bring the record back".to_owned(),
-            ));
-        }
-        match self.running(view).await? {
-            0 => {}
-            running => {
-                return Err(refused(format!(
-                    "{running} operation(s) are in flight on the key's partition on this node"
-                )));
-            }
-        }
-        match self.hints(&reap.address)?.len() {
-            0 => {}
-            hints => return Err(refused(format!("this node has {hints} hint(s) for the key"))),
-        }
-        let store_key = reap.address.store_key;
-        // The caller has inspected the record without its guard (the metadata that detects retried writes).
-        let digest = match self.held(&reap.address, view) {
-            Ok(InspectedRecord::Record(bytes))
-                if record::digest(&record::without_guard(&store_key, bytes.clone())) == reap.digest =>
-            {
-                record::digest(&bytes)
-            }
-            _ => reap.digest,
-        };
-        let clock = reaping::clock_now();
-        match self.driver.node.store.write(WriteOperation::Reap { view, store_key, digest, clock }).await? {
-            ReplicaReply::Stored => Ok(true),
-            ReplicaReply::Stale(_) => Err(refused("the view of the partition has changed on this node".to_owned())),
-            ReplicaReply::Corrupt => Err(refused("the record on this node is damaged".to_owned())),
-            ReplicaReply::Failed(failure) => Err(failure),
-            ReplicaReply::Minted(_)
-            | ReplicaReply::NeedsQuorumRead
-            | ReplicaReply::Moved { .. }
-            | ReplicaReply::Record(_)
-            | ReplicaReply::Digest(_)
-            | ReplicaReply::Absent => Err(Failure::new(
-                ErrorCode::Internal,
-                "the store returned the wrong kind of result for a reap; please report this bug",
-            )),
-        }
     }
 
     fn header(&self, arrival: &Arrival<'_>) -> ReplyHeader {
@@ -437,15 +363,6 @@ impl admin::Server for Admin {
         Ok(())
     }
 
-    async fn reap(self: Rc<Self>, params: admin::ReapParams, mut wire: admin::ReapResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let reap = arrival.lifecycle().check_serving().and(decode_reap(params.get()?.get_request()?));
-        drop(params);
-        let reaped = async { self.remove(&reap?).await }.await;
-        encode_reaped(&self.header(&arrival), &reaped, wire.get().init_reply());
-        Ok(())
-    }
-
     async fn reap_many(
         self: Rc<Self>,
         params: admin::ReapManyParams,
@@ -454,7 +371,7 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let many = arrival.lifecycle().check_serving().and(ReapManyRequest::decode(params.get()?.get_request()?));
         drop(params);
-        let results = async { self.check_or_reap(&many?).await }.await;
+        let results = async { self.check_reapable(&many?).await }.await;
         encode_reapable(&self.header(&arrival), &results, wire.get().init_reply());
         Ok(())
     }

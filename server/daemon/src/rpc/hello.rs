@@ -14,7 +14,7 @@ use dynamo::{
     departures::Departure,
     ident::NodeId,
     operation::{ErrorCode, Failure},
-    upgrade::{ClusterVersion, Feature, NodeVersions},
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use reports::release;
 use schema::{
@@ -156,7 +156,7 @@ impl HelloService {
             return Err(locked_out(known.name_of(peer.node)));
         }
         self.driver.note_reported_epoch(peer.epoch, Some(peer.node));
-        let (versions, own) = (versions_of(peer), node.membership.own_versions());
+        let (versions, own) = (peer.versions.unwrap_or(NodeVersions::UNSET), node.membership.own_versions());
         let name =
             known.index_of(peer.node).map_or_else(|| peer.node.to_string(), |_| known.name_of(peer.node).to_owned());
         node.membership.check_supported(peer.node, &name, versions.supported).map_err(|failure| {
@@ -380,17 +380,6 @@ fn introduction(node: &NodeParts, header: schema::convert::ReplyHeader, protocol
     }
 }
 
-/// A peer's versions. Of the two releases that report none, only the later one sends its address. Neither does without
-/// a data directory, and then the later one is assumed.
-fn versions_of(peer: &PeerIntroduction) -> NodeVersions {
-    let is_first = peer.address.is_empty() && peer.directory != 0;
-    peer.versions.unwrap_or(NodeVersions::unreported(if is_first {
-        ClusterVersion::FIRST
-    } else {
-        ClusterVersion::USERS
-    }))
-}
-
 fn too_old_to_join(node: &NodeParts) -> String {
     let version = node.membership.own_versions().cluster;
     format!(
@@ -452,8 +441,7 @@ fn authenticate<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r P
 /// Each region must be able to read the records of the other.
 fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<RemoteNode, Failure> {
     let peer = authenticate(node, request)?;
-    let (theirs, own) = (versions_of(peer), node.membership.own_versions());
-    node.membership.check_enabled(Feature::Regions)?;
+    let (theirs, own) = (peer.versions.unwrap_or(NodeVersions::UNSET), node.membership.own_versions());
     if !own.cluster.admits(theirs.supported) || !theirs.cluster.admits(own.supported) {
         let message = "one of the two regions does not support the cluster version of the other; upgrade it";
         return Err(Failure::new(ErrorCode::Unsupported, message));

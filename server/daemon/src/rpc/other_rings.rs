@@ -28,7 +28,7 @@ pub(super) fn check(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduct
     let failure = refused(format!(
         "the ring at {} has {} at this address, but this node is in a separate ring: it was started without its \
          data and founded a new one. It is shutting down to prevent further writes outside the original ring. {}",
-        if peer.address.is_empty() { "another node" } else { &peer.address },
+        peer.address,
         node.config.name,
         import_instructions(&node.config.data, &peer.address)
     ));
@@ -53,9 +53,7 @@ fn is_other_ring(known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
 fn belongs_to_peer_ring(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
     let is_later = peer.epoch > known.ring.epoch();
     let is_alone = is_alone(known) || (is_later && node.membership.known_peers.is_empty());
-    // Nodes of earlier versions do not send this field.
-    let is_called = if peer.expected.is_empty() { is_later } else { is_called(&node.config, &peer.expected) };
-    is_alone && is_called
+    is_alone && is_called(&node.config, &peer.expected)
 }
 
 fn is_alone(known: &RingSnapshot) -> bool {

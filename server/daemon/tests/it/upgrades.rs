@@ -3,19 +3,18 @@
 
 use dynamo::{
     custody::{Custody, SETTING_FALLBACKS},
-    ident::{NodeId, OpId, StoreKey},
+    ident::NodeId,
     layout::{BucketProperties, ConflictRule, NodeIndex},
     operation::{ErrorCode, Failure},
     record,
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest},
     settings::Settings,
     upgrade::{ClusterVersion, NodeVersions},
-    version::{Actor, Content, Dot, Object, Version, revision::Revision},
+    version::Object,
 };
 use schema::convert::{
-    CommitResult, ExportPage, ExportRequest, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role,
-    SETTINGS_BYTES_MAX, SetBucket, SettingsReply, SettingsRequest, decode_finalized, decode_peer_results,
-    encode_peer_operations,
+    CommitResult, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role, SETTINGS_BYTES_MAX, SetBucket,
+    SettingsReply, SettingsRequest, decode_finalized, decode_peer_results, encode_peer_operations,
 };
 use server::first_layout;
 use wire::ConnectionHandle;
@@ -23,14 +22,19 @@ use wire::ConnectionHandle;
 use crate::cluster::{Client, Cluster, Options, address, local, open, until, versions};
 
 const STRANGER: NodeId = NodeId(77);
-const NEWEST: NodeVersions =
-    NodeVersions { supported: ClusterVersion::NEWEST, prepared: ClusterVersion::USERS, cluster: ClusterVersion::FIRST };
+/// This release, before finalization.
+const PENDING: NodeVersions = NodeVersions { supported: ClusterVersion::NEWEST, ..PREVIOUS };
+const PREVIOUS: NodeVersions = NodeVersions {
+    supported: ClusterVersion::OLDEST,
+    prepared: ClusterVersion::OLDEST,
+    cluster: ClusterVersion::OLDEST,
+};
 
 #[derive(Clone, Copy)]
 enum Release {
-    First,
-    Previous,
-    /// A joining node of the first or the previous release, which has no data directory yet.
+    /// It reports no versions.
+    Ancient,
+    /// A joining node of the previous release, which has no data directory yet.
     OldJoining,
     Reporting(NodeVersions),
 }
@@ -54,9 +58,8 @@ impl Peer {
     ) -> Result<Self, Failure> {
         let ring = cluster.client(to).await.hello.cluster;
         let (directory, address, reported) = match release {
-            Release::First => (1, "", None),
-            Release::Previous => (1, "127.0.0.1:1", None),
-            Release::OldJoining => (0, "", None),
+            Release::Ancient => (1, "127.0.0.1:1", None),
+            Release::OldJoining => (0, "", Some(PREVIOUS)),
             Release::Reporting(versions) => (1, "127.0.0.1:1", Some(versions)),
         };
         let key = blake3::derive_key("quorate 2026-11 peer introduction key, version 1", b"a secret for tests only");
@@ -109,7 +112,7 @@ fn options(nodes: usize, version: u16) -> Options {
 }
 
 async fn settings_of(cluster: &Cluster, node: usize) -> Settings {
-    let peer = Peer::connect(cluster, node, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+    let peer = Peer::connect(cluster, node, STRANGER, Release::Reporting(PENDING)).await.unwrap();
     peer.exchange(&Settings::default(), None).await.unwrap()
 }
 
@@ -119,13 +122,6 @@ async fn make_strong(client: &Client) -> Result<CommitResult, Failure> {
     SetBucket { bucket: "names".to_owned(), properties, before: BucketProperties::default() }
         .encode(request.get().init_request());
     CommitResult::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())
-}
-
-/// The change is decided, but the absent founder can't confirm it.
-async fn make_strong_without_last_founder(client: &Client) {
-    let failure = make_strong(client).await.unwrap_err();
-    assert!(failure.maybe_applied && failure.message.contains("n2 has not confirmed"), "{failure:?}");
-    until(async || client.status().await.epoch == 2).await;
 }
 
 async fn finalize(client: &Client) -> Result<ClusterVersion, Failure> {
@@ -149,7 +145,7 @@ fn a_fallback_serves_only_under_its_callers_layout_and_custodians() {
         let mut cluster = Cluster::plan(Options { replicas: 1, ..options(3, 4) });
         (0..2).for_each(|node| cluster.start_node(node));
         let layout = first_layout(&cluster.source(0).load().unwrap(), cluster.client(0).await.hello.node).unwrap();
-        let release = Release::Reporting(NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST });
+        let release = Release::Reporting(NodeVersions { prepared: ClusterVersion::NEWEST, ..PENDING });
         let peer = Peer::connect(&cluster, 0, layout.members[2].id, release).await.unwrap();
         let mut settings = Settings::default();
         settings.raise(ClusterVersion::NEWEST);
@@ -183,65 +179,13 @@ fn an_unlisted_peers_record_waits_for_the_layout_that_shows_whether_it_was_remov
         let cluster = Cluster::start(1);
         let client = cluster.client(0).await;
         let layout = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap();
-        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(PENDING)).await.unwrap();
         let (store_key, record) = (address("k").store_key, record::encode(&address("k"), &Object::new()).into());
         let action = ReplicaAction::Merge { record, kind: MergeKind::Repair };
         let merge = ReplicaRequest { view: layout.view(layout.partition(&store_key.id())), store_key, action };
         assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::StaleView), "no node has that layout");
         assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
         assert_eq!(peer.execute(&merge, 2, 0).await, Some(ErrorCode::Unavailable));
-    });
-}
-
-/// The record that the backup command of 0.2.0 gets for a key.
-async fn exported_without_guard(client: &Client, key: &str) -> Result<Object, Failure> {
-    let (mut request, last) = (client.admin.export_records_request(), address(key).store_key);
-    let after = StoreKey::last_with(last.first_bits() - 1, 64);
-    ExportRequest { epoch: 1, after, last, known: Vec::new(), keys: Vec::new(), with_guards: false }
-        .encode(request.get().init_request());
-    let page = ExportPage::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())?;
-    Ok(record::decode_of(&address(key), page.records[0].bytes.as_ref().unwrap()).unwrap())
-}
-
-#[test]
-fn a_lagging_owner_exports_a_shortened_ttl_to_an_older_backup() {
-    local(async {
-        let (mut cluster, absent) = without_last_founder(5).await;
-        let (client, store_key) = (cluster.client(0).await, address("k").store_key);
-        let layout = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap();
-        let view = layout.view(layout.partition(&store_key.id()));
-        let release = Release::Reporting(NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST });
-        let mut settings = Settings::default();
-        settings.raise(ClusterVersion::NEWEST);
-        let store = async |node, object: &Object| {
-            let peer = Peer::connect(&cluster, node, absent, release).await.unwrap();
-            peer.exchange(&settings, None).await.unwrap();
-            let action =
-                ReplicaAction::Merge { record: record::encode(&address("k"), object).into(), kind: MergeKind::Repair };
-            assert_eq!(peer.execute(&ReplicaRequest { view, store_key, action }, 1, 0).await, None);
-        };
-        let (mut object, dot) = (Object::new(), Dot { actor: Actor(1), seq: 1 });
-        let content = Content::Value { bytes: "v".into(), hash: xxhash_rust::xxh3::xxh3_128(b"v") };
-        object.add(Version { dot, op_id: OpId::NONE, clock: 1, expires: u64::MAX / 2, content });
-        for node in 0..2 {
-            store(node, &object).await;
-            let owner = cluster.client(node).await;
-            until(async || exported_without_guard(&owner, "k").await.is_ok()).await;
-        }
-        // A sync after the start could repair the lagging owner in one round.
-        for seq in 2..5 {
-            let revision = Revision { clock: seq, dot: Dot { seq, ..dot } };
-            object.context.add(revision.dot);
-            object.guard.get_or_insert_default().revisions.insert(dot, revision);
-            object.versions[0].expires -= 1;
-            store(1, &object).await;
-            assert_eq!(exported_without_guard(&client, "k").await.unwrap(), Object { guard: None, ..object.clone() });
-        }
-        cluster.end_node(1);
-        let failure = exported_without_guard(&client, "k").await.expect_err("an isolated owner's copy may be stale");
-        assert_eq!(failure.code, ErrorCode::Unavailable);
-        cluster.start_node(1);
-        until(async || exported_without_guard(&client, "k").await.is_ok()).await;
     });
 }
 
@@ -252,7 +196,7 @@ fn unknown_settings_are_stored_and_passed_on_and_lower_no_version() {
         cluster.settle(0).await;
         let mut theirs = Settings::default();
         theirs.set("of a later release", b"\xff\0", u64::from(u32::MAX) << 12, STRANGER);
-        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(PENDING)).await.unwrap();
         let merged = peer.exchange(&theirs, None).await.unwrap();
         assert_eq!(
             (merged.version(), merged.get("of a later release")),
@@ -281,89 +225,85 @@ fn every_node_treats_a_bucket_as_strong_once_that_is_reported() {
 #[test]
 fn settings_past_their_limits_change_nothing() {
     local(async {
-        let cluster = Cluster::start_with(options(1, 2));
-        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+        let cluster = Cluster::start_with(options(1, 4));
+        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(PENDING)).await.unwrap();
         let [first, second] = ["first", "second"].map(|name| {
             let mut settings = Settings::default();
             settings.set(name, &vec![0; SETTINGS_BYTES_MAX / 2], 0, STRANGER);
             settings
         });
         let before = peer.exchange(&first, None).await.unwrap();
-        assert_eq!(peer.exchange(&second, Some(3)).await.unwrap_err().code, ErrorCode::TooLarge);
+        assert_eq!(peer.exchange(&second, Some(5)).await.unwrap_err().code, ErrorCode::TooLarge);
         let mut later = Settings::default();
         assert_eq!(peer.exchange(&later, Some(6)).await.unwrap_err().code, ErrorCode::Unsupported);
         later.raise(ClusterVersion(6));
         assert_eq!(peer.exchange(&later, None).await.unwrap_err().code, ErrorCode::Unsupported);
         assert_eq!(settings_of(&cluster, 0).await, before);
-        assert_eq!(cluster.client(0).await.counter("cluster_version_prepared").await, 2);
+        assert_eq!(cluster.client(0).await.counter("cluster_version_prepared").await, 4);
     });
 }
 
 #[test]
 fn finalizing_disconnects_and_refuses_old_releases() {
     local(async {
-        let cluster = Cluster::start_with(options(1, 2));
+        let cluster = Cluster::start_with(options(1, 4));
         let refusal =
             async |release| Peer::connect(&cluster, 0, STRANGER, release).await.err().map(|failure| failure.code);
-        assert_eq!(refusal(Release::First).await, Some(ErrorCode::Corrupt));
+        assert_eq!(refusal(Release::Ancient).await, Some(ErrorCode::Corrupt));
         assert_eq!(refusal(Release::OldJoining).await, None);
-        let connected = Peer::connect(&cluster, 0, STRANGER, Release::Previous).await.unwrap();
+        let connected = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(PREVIOUS)).await.unwrap();
         assert_eq!(finalize(&cluster.client(0).await).await, Ok(ClusterVersion::NEWEST));
         connected.connection.closed().await;
-        assert_eq!(refusal(Release::Previous).await, Some(ErrorCode::Corrupt));
+        assert_eq!(refusal(Release::Reporting(PREVIOUS)).await, Some(ErrorCode::Corrupt));
         assert_eq!(refusal(Release::OldJoining).await, Some(ErrorCode::Unsupported));
     });
 }
 
 #[test]
-fn a_feature_is_refused_with_the_name_of_the_member_that_lacks_it() {
+fn a_new_ring_has_the_newest_version_before_its_founders_have_met() {
     local(async {
-        let (cluster, last) = without_last_founder(2).await;
-        let client = cluster.client(0).await;
-        let unknown = make_strong(&client).await.unwrap_err();
-        assert!(unknown.code == ErrorCode::Unavailable && unknown.message.contains("n2 "), "{unknown:?}");
-        Peer::connect(&cluster, 0, last, Release::First).await.unwrap();
-        let refused = make_strong(&client).await.unwrap_err();
-        assert_eq!(refused.code, ErrorCode::Unsupported);
-        assert!(
-            refused.message.contains("strong buckets need cluster version 2, but n2 runs 0.1.0 (42c0db0)"),
-            "{refused:?}"
-        );
-        assert_eq!(client.status().await.epoch, 1);
-        Peer::connect(&cluster, 0, last, Release::Previous).await.unwrap();
-        make_strong_without_last_founder(&client).await;
+        let (cluster, _) = without_last_founder(5).await;
+        assert_eq!(cluster.client(0).await.counter("cluster_version").await, 5);
     });
 }
 
 #[test]
-fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
+fn a_late_founder_keeps_the_version_of_its_ring() {
     local(async {
-        let (mut cluster, last) = without_last_founder(5).await;
-        let client = cluster.client(0).await;
-        // The last founder may still turn out to run c68df649, which has strong buckets.
-        make_strong_without_last_founder(&client).await;
-        assert_eq!(client.counter("cluster_version").await, 2);
-        assert!(Peer::connect(&cluster, 0, last, Release::First).await.is_err());
-        // A prepared node takes no old node that is not a member, but does not stop it either.
-        let newcomer = Peer::connect(&cluster, 0, STRANGER, Release::Previous).await;
-        assert_eq!(newcomer.err().map(|failure| failure.code), Some(ErrorCode::Unavailable));
+        let (mut cluster, _) = without_last_founder(4).await;
+        cluster.options.settings.clear();
         cluster.start_node(2);
-        for node in 0..3 {
-            let client = cluster.client(node).await;
-            until(async || client.counter("cluster_version").await == 5).await;
-        }
+        assert_eq!(cluster.client(2).await.counter("cluster_version_prepared").await, 4);
+    });
+}
+
+#[test]
+fn a_founder_that_has_met_no_member_stops_none() {
+    local(async {
+        let mut cluster = Cluster::plan(options(2, 5));
+        cluster.start_node(0);
+        let layout = first_layout(&cluster.source(0).load().unwrap(), cluster.client(0).await.hello.node).unwrap();
+        let refused = Peer::connect(&cluster, 0, layout.members[1].id, Release::Reporting(PREVIOUS)).await;
+        assert_eq!(refused.err().map(|failure| failure.code), Some(ErrorCode::Unavailable));
     });
 }
 
 #[test]
 fn a_member_that_knows_a_later_layout_does_not_raise_the_version() {
     local(async {
-        let (cluster, last) = without_last_founder(5).await;
-        let prepared = NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST };
+        let (mut cluster, last) = without_last_founder(4).await;
+        let prepared = NodeVersions { prepared: ClusterVersion::NEWEST, ..PENDING };
+        for node in 0..2 {
+            let stranger = Peer::connect(&cluster, node, STRANGER, Release::Reporting(PENDING)).await.unwrap();
+            stranger.exchange(&Settings::default(), Some(5)).await.unwrap();
+        }
+        // Its handshake reports that it is prepared.
+        cluster.end_node(1);
+        cluster.start_node(1);
         let client = cluster.client(0).await;
         Peer::connect_at_epoch(&cluster, 0, last, Release::Reporting(prepared), 2).await.unwrap();
-        assert_eq!(client.counter("cluster_version").await, 1);
+        assert_eq!(client.counter("cluster_version").await, 4);
         Peer::connect(&cluster, 0, last, Release::Reporting(prepared)).await.unwrap();
-        assert_eq!(client.counter("cluster_version").await, 5);
+        until(async || client.counter("cluster_version").await == 5).await;
     });
 }

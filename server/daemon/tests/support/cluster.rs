@@ -46,7 +46,7 @@ pub struct Cluster {
     pub addresses: Vec<SocketAddr>,
     pub directory: TempDir,
     nodes: Vec<Option<RunningNode>>,
-    options: Options,
+    pub options: Options,
 }
 
 impl Cluster {

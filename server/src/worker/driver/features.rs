@@ -4,7 +4,7 @@
 use control::ClusterState;
 use dynamo::{
     command::Command,
-    operation::{Action, Failure, Operation},
+    operation::{Failure, Operation},
     upgrade::Feature,
 };
 
@@ -23,14 +23,5 @@ impl Driver {
 }
 
 pub(super) fn needed_feature(operation: &Operation) -> Option<Feature> {
-    match operation.action {
-        _ if operation.action.idempotency_key().is_some() => Some(Feature::IdempotencyKeys),
-        Action::Update { .. } | Action::Touch { .. } => Some(Feature::DataTypes),
-        Action::Increment { increment, .. } if increment.bounds.is_some() => Some(Feature::Bounds),
-        Action::Get { .. }
-        | Action::Put { .. }
-        | Action::PutIfAbsent { .. }
-        | Action::Delete { .. }
-        | Action::Increment { .. } => operation.address.is_item().then_some(Feature::DataTypes),
-    }
+    operation.action.idempotency_key().map(|_| Feature::IdempotencyKeys)
 }

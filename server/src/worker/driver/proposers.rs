@@ -4,14 +4,12 @@
 
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
-use control::ClusterState;
 use dynamo::{
     command::Command,
     coordinator::stale_stamp,
     hlc,
     layout::Layout,
     operation::{ErrorCode, Failure, Operation, StaleStamp},
-    upgrade::Feature,
 };
 use tokio::{sync::oneshot, task::spawn_local};
 
@@ -22,10 +20,6 @@ use crate::process::clock::wall_ms;
 pub(super) type ForOthers = BTreeMap<usize, (Vec<Ticket>, Vec<Command>)>;
 
 impl Driver {
-    pub(super) fn has_stamps(&self) -> bool {
-        self.node.membership.own_versions().cluster >= Feature::Stamps.since()
-    }
-
     /// Returns the worker that must execute an operation, or `None` if this one can.
     pub(super) fn other_proposer(&self, operation: &Operation, layout: &Layout) -> Option<usize> {
         let (workers, key) = (self.node.counters.len(), &operation.address.store_key.0);
@@ -86,7 +80,7 @@ impl Driver {
     /// Refuses the writes that a client would have stamped if its layout had shown their bucket as strong.
     pub(crate) fn ask_for_stamps(&self, operations: &mut [Result<Command, Failure>], client_epoch: u64) {
         let known = self.ring_snapshot();
-        if client_epoch >= known.ring.epoch() || !self.has_stamps() {
+        if client_epoch >= known.ring.epoch() {
             return;
         }
         for operation in operations {

@@ -2,7 +2,7 @@
 //! staged ring changes, the departed nodes, the users, and the cluster settings. All of it is durable before the node
 //! reports it to peers, because their decisions rely on what it has promised and reported.
 
-use std::sync::atomic::Ordering;
+use std::{path::Path, sync::atomic::Ordering};
 
 use dynamo::{layout::Layout, upgrade::ClusterVersion};
 
@@ -10,6 +10,10 @@ use super::store::Store;
 use crate::{
     directory::{Directory, METADATA_LAYOUT},
     error::OpenError,
+    lmdb::{
+        metadata::{metadata_if_any, parse_metadata},
+        schema::DATA_FILE,
+    },
 };
 
 /// A layout is stored in a metadata entry whose name is this prefix and the epoch in 16 hexadecimal digits, so that the
@@ -21,7 +25,37 @@ const METADATA_REGION_VOTES: &str = "region-votes";
 const METADATA_WRITER_SALT: &str = "writer-salt";
 const METADATA_WRITERS_CLAIMED: &str = "writers-claimed";
 
+/// What a closed store knows of its cluster, encoded. A part that is absent is empty.
+#[derive(Debug)]
+pub struct StoredCluster {
+    /// The newest layout.
+    pub layout: Vec<u8>,
+    pub table: Vec<u8>,
+}
+
 impl Store {
+    /// Reads the layout and a replicated table without opening the store, which would change an older format. `None` if
+    /// no store was ever created in the directory.
+    pub fn read_cluster(directory: &Path, table: &str) -> Result<Option<StoredCluster>, OpenError> {
+        Directory::read_unopened(directory, |path, node| {
+            if let Some(damage) = node.state.findings.damage.clone() {
+                return Err(OpenError::page(path.join(DATA_FILE))(damage));
+            }
+            let failed = |error| OpenError::engine(path, "read the metadata of the node")(error);
+            let transaction = node.env.read_txn().map_err(failed)?;
+            let entry = |name| metadata_if_any(path, &node.metadata, &transaction, name).map(Option::unwrap_or_default);
+            let layouts = node.metadata.prefix_iter(&transaction, LAYOUT_PREFIX.as_bytes()).map_err(failed)?;
+            let layout = match layouts.last().transpose().map_err(failed)? {
+                Some((name, stored)) => {
+                    let content = parse_metadata(path, &String::from_utf8_lossy(name), stored)?;
+                    content.get(size_of::<u64>()..).unwrap_or_default()
+                }
+                None => entry(METADATA_LAYOUT)?,
+            };
+            Ok(StoredCluster { layout: layout.to_vec(), table: entry(table)?.to_vec() })
+        })
+    }
+
     /// Returns the newest layout, encoded.
     pub fn layout(&self) -> Result<Vec<u8>, OpenError> {
         match self.directory.metadata_with_prefix(LAYOUT_PREFIX)?.pop() {
@@ -120,7 +154,7 @@ impl Store {
         Ok(self.directory.metadata_if_any(METADATA_ACCESS_PENDING)?.map(|stored| stored != [0]))
     }
 
-    /// Stores that durably. Releases before 0.2.0 ignore and keep it.
+    /// Stores that durably.
     pub fn put_access_pending(&self, is_pending: bool) -> Result<(), OpenError> {
         self.directory.put_metadata(METADATA_ACCESS_PENDING, &[u8::from(is_pending)])
     }
@@ -170,7 +204,7 @@ impl Store {
     }
 
     pub(super) fn enable_formats(&self, prepared: ClusterVersion) {
-        if prepared >= ClusterVersion::FENCES {
+        if prepared >= ClusterVersion::OLDEST {
             for shard in self.shards() {
                 shard.indexes.is_enabled.store(true, Ordering::Release);
                 shard.tables.current().mapping.state.compression.selection().is_allowed = true;

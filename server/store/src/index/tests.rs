@@ -64,7 +64,7 @@ impl Fixture {
     }
 
     fn prepare(self) -> Self {
-        self.store.prepare(ClusterVersion::FENCES).unwrap();
+        self.store.prepare(ClusterVersion::OLDEST).unwrap();
         self
     }
 

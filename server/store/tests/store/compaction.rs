@@ -158,7 +158,7 @@ fn a_copy_that_is_larger_than_its_file_is_discarded() {
     let directory = tempfile::tempdir().unwrap();
     let config = one_shard(directory.path());
     let (store, mut random) = (open(&config), Random::new(1));
-    store.prepare(dynamo::upgrade::ClusterVersion::FENCES).unwrap();
+    store.prepare(dynamo::upgrade::ClusterVersion::OLDEST).unwrap();
     let noise = |number| put(&name(number), (0..1_400).map(|_| random.next_u64() as u8).collect::<Vec<_>>());
     assert!(Worker::new(&store).run((0..KEPT).map(noise).collect()).iter().all(is_stored));
     compact_all(&store);

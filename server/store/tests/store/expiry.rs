@@ -24,7 +24,7 @@ const NOW_MS: u64 = 1_000_000;
 
 fn indexed(directory: &Path, max_bytes: u64) -> Store {
     let store = open(&StoreConfig { max_bytes: Some(max_bytes), shards: Some(1), ..config(directory) });
-    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.prepare(ClusterVersion::OLDEST).unwrap();
     // The writer runs one background step after each of these calls, and needs two steps to index an empty store.
     (0..3).for_each(|_| store.wait_for_submitted().unwrap());
     store

@@ -48,7 +48,7 @@ pub(crate) fn open(config: &StoreConfig) -> Store {
 /// Like `open`, but with compression enabled for the bucket of [`address`].
 pub(crate) fn open_compressed(config: &StoreConfig) -> Store {
     let store = open(config);
-    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.prepare(ClusterVersion::OLDEST).unwrap();
     store.set_compressed_buckets(["default".to_owned()].into());
     store
 }

@@ -19,19 +19,7 @@ use crate::{
 const ARCHIVES: [&str; 3] = ["format-2", "format-3", "format-4"];
 
 /// C source of a preloaded library that ends the process before the flush whose number is in an environment variable.
-const KILLER: &str = r#"
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <signal.h>
-#include <stdlib.h>
-static _Atomic int flushes;
-static int flush(const char *name, int fd) {
-  if (flushes++ == atoi(getenv("KILLED_AT"))) raise(SIGKILL);
-  return ((int (*)(int))dlsym(RTLD_NEXT, name))(fd);
-}
-int fsync(int fd) { return flush("fsync", fd); }
-int fdatasync(int fd) { return flush("fdatasync", fd); }
-"#;
+const KILLER: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/killer.c"));
 
 /// Unpacks an archive, and returns the data directory of its first node.
 fn unpack(archive: &str, folder: &Path) -> PathBuf {

@@ -133,7 +133,7 @@ impl World {
     pub(super) fn charge_peer(&mut self, node: usize, peer: Party, call: CallId, cost: Cost) {
         let [tick, peer_tick] = [node, peer].map(|node| self.nodes[node].tick(self.now_us));
         let Some(source) = &self.nodes[peer].process else { return };
-        let pause = Backpressure::Pause(source.scheduler.limiter().charge(peer_tick, cost));
+        let pause = Backpressure(source.scheduler.limiter().charge(peer_tick, cost));
         if let Some(process) = &mut self.nodes[node].process {
             process.scheduler.backpressure(tick, call, pause);
         }

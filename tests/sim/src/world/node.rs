@@ -216,8 +216,6 @@ impl World {
             avoids_silence: limits.hedge_after_ms > 0,
             repair_burst: limits.repair_burst,
             proposer: self.incarnations,
-            has_stamps: true,
-            has_fences: true,
             lanes_max: self.plan.strong.lanes_max,
             update_bounds: self.plan.extended.map_or(Bounds::DEFAULT, |extended| extended.bounds),
             ..CoordinatorConfig::new(me, ring, TokenKey([1; 32]))

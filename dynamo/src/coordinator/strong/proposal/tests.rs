@@ -19,8 +19,7 @@ use crate::{
 
 const WALL_MS: u64 = 1_700_000_000_000;
 const NOW: u64 = clock_of(WALL_MS);
-const RULES: Rules =
-    Rules { wall_ms: WALL_MS, may_open_lanes: true, may_mark_locks: true, lanes_max: LANES_MAX, is_chosen: true };
+const RULES: Rules = Rules { wall_ms: WALL_MS, lanes_max: LANES_MAX, is_chosen: true };
 const STORED: Option<Decision> = Some(Decision::Applied { sum: None });
 
 fn set(lane: u64, stamp: u64, text: &'static str, expected: Expected) -> Change {
@@ -153,15 +152,6 @@ fn a_write_is_refused_after_its_key_was_reaped() {
     floor.raise(&value);
     let mut shown = Object::new().into_register().shown_above(&floor).unwrap();
     assert!(matches!(run(&mut shown, RULES, &[late])[0], Some(Decision::Refused(Some(_)))));
-}
-
-#[test]
-fn a_register_gets_no_lanes_while_an_older_node_may_have_to_read_it() {
-    let (mut value, rules) = (Object::new(), Rules { may_open_lanes: false, ..RULES });
-    let put = set(1, NOW, "a", Expected::NoValue(None));
-    assert_eq!(run(&mut value, rules, &[put.clone(), put.clone()]), [STORED, STORED]);
-    assert_eq!(value.register.as_ref().unwrap().applied, [put.op_id]);
-    assert_eq!(run(&mut value, RULES, &[put]), [STORED], "it is still recognised after the upgrade");
 }
 
 #[test]

@@ -2,27 +2,22 @@
 //! the cluster closed to clients during a restore. The backup command chooses the replicas and counts their replies.
 
 mod log;
-mod unguarded;
 
 use std::{
-    cell::RefCell,
-    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use control::{ClusterState, upgrade};
+use control::ClusterState;
 use dynamo::{
     access::{AccessTable, Role},
     ident::StoreKey,
-    layout::BucketProperties,
     operation::{ErrorCode, Failure},
     record,
     region_role::SETTING_TAKEOVERS,
     replica::{MergeKind, ReplicaReply, WriteOperation},
-    upgrade::Feature,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reports::{
@@ -33,7 +28,7 @@ use reports::{
     names::list,
     settings::{Saved, saved, saved_names},
 };
-use schema::convert::{ExportPage, ExportRequest, SetBucket};
+use schema::convert::{ExportPage, ExportRequest};
 use server::{
     membership::unblocked,
     process::clock::wall_ms,
@@ -41,7 +36,6 @@ use server::{
     worker::{Kind, RangeRead, Target},
 };
 
-pub(super) use self::unguarded::PageMerger;
 use super::Admin;
 use crate::{background::tables::compare_users, host::NodeHost};
 
@@ -55,28 +49,13 @@ const SPREAD_WAIT: Duration = Duration::from_millis(500);
 /// scans all keys.
 pub(super) const RETENTION_MS_MAX: u64 = 8 * 86_400_000;
 
-pub(super) type CheckedBuckets = RefCell<BTreeSet<String>>;
-
 impl Admin {
     pub(super) async fn record_drop(&self, bucket: String) -> Result<(), Failure> {
         let membership = Arc::clone(&self.driver.node.membership);
-        if membership.own_versions().cluster >= Feature::StorageOptions.since() {
-            unblocked(move || membership.edit_settings(None, |it| record_drop(it, &bucket, wall_ms(), membership.id)))
-                .await?;
-            _ = tokio::time::timeout(SPREAD_WAIT, self.spread_settings()).await;
-        }
+        unblocked(move || membership.edit_settings(None, |it| record_drop(it, &bucket, wall_ms(), membership.id)))
+            .await?;
+        _ = tokio::time::timeout(SPREAD_WAIT, self.spread_settings()).await;
         Ok(())
-    }
-
-    /// Clients of 0.2.0 do not announce a drop. They check their rights with a change that changes nothing, delete the
-    /// keys, and then reset the properties.
-    pub(super) async fn infer_drop(&self, SetBucket { bucket, properties, before }: &SetBucket) -> Result<(), Failure> {
-        if properties == before && self.driver.node.membership.layout().buckets.contains_key(bucket) {
-            self.checked_buckets.borrow_mut().insert(bucket.clone());
-            return Ok(());
-        }
-        let is_drop = self.checked_buckets.borrow_mut().remove(bucket) && *properties == BucketProperties::default();
-        if is_drop { self.record_drop(bucket.clone()).await } else { Ok(()) }
     }
 
     /// A backup counts as a scan of all buckets.
@@ -93,7 +72,7 @@ impl Admin {
         let bits = node.membership.layout().partition_bits;
         let (partition, last) =
             (first.id().prefix(bits), StoreKey::last_with(first.first_bits(), bits).min(request.last));
-        let (mut records, mut last) = match request.keys.is_empty() {
+        let (mut records, last) = match request.keys.is_empty() {
             true => self.scan_records(partition, bits, request.after, last).await?,
             false => self.look_up(request.keys.clone(), last).await?,
         };
@@ -101,9 +80,6 @@ impl Admin {
         check_owner_of(&self.driver, request.epoch, &first)?;
         records.retain(|(key, _)| *key <= last);
         let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
-        if !request.with_guards && node.membership.own_versions().cluster >= Feature::Fences.since() {
-            (records, last) = self.page_merger.merge(&request, (records, last)).await?;
-        }
         let mut records: Vec<_> = records.into_iter().map(|(key, record)| request.entry(key, record)).collect();
         // After a promotion, only a strong read can determine whether votes still count.
         let role = node.membership.regions.role();
@@ -181,12 +157,6 @@ impl Admin {
         {
             self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
         }
-        if !matches!(
-            action,
-            BackupAction::Status | BackupAction::Users | BackupAction::Changes { .. } | BackupAction::Identify { .. }
-        ) {
-            upgrade::require(&NodeHost::new(node), Feature::Restores, false).await?;
-        }
         match bounded(action)? {
             BackupAction::Status => {}
             BackupAction::Changes { cursor } => {
@@ -204,7 +174,6 @@ impl Admin {
                 self.remember(backup).await?;
                 self.spread_settings().await;
             }
-            BackupAction::Identify { .. } if node.membership.own_versions().prepared < Feature::Restores.since() => {}
             BackupAction::Identify { lineage } => {
                 // A backup starts here. Refused exports would be retried until its timeout.
                 node.membership.regions.role().check_open()?;
@@ -266,7 +235,7 @@ impl Admin {
             record_bytes_max: node.membership.record_bytes_max() as u64,
             has_secret: !node.membership.secrets.known().current.is_default(),
             lineages: lineages(&table),
-            drops: drops(&table),
+            drops: Some(drops(&table)),
             ..BackupReport::default()
         })
     }

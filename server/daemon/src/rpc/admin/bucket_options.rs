@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 
-use control::{ClusterState, upgrade};
 use dynamo::{
     access::{AccessError, BACKUPS, OWNED_BUCKETS_MAX, Role, StorageChange},
     feed::log::ALL_BUCKETS,
     operation::{ErrorCode, Failure},
-    upgrade::Feature,
 };
 use reports::autopilot::refused;
 use schema::bucket_options::{ChangeMode, Compression, OptionChange, Options, OptionsReply, OptionsRequest};
@@ -16,7 +14,6 @@ use serde_json::json;
 use server::membership::unblocked;
 
 use super::{Admin, backups::RETENTION_MS_MAX};
-use crate::host::NodeHost;
 
 /// Limit on precautionary entries, which disable eviction in case a change that enables it is still propagating.
 /// Entries are permanent, so none is added for that purpose once this many buckets have options.
@@ -62,14 +59,12 @@ impl Admin {
         let is_known = known.contains(bucket.as_str());
         if mode == ChangeMode::RecordDrop {
             self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
-            self.checked_buckets.borrow_mut().remove(&bucket);
             let has_settings = is_known || node.membership.layout().buckets.contains_key(&bucket);
             return if has_settings { self.record_drop(bucket).await } else { Ok(()) };
         }
         let overrides = mode == ChangeMode::Override
             && change.evicts == Some(false)
             && self.may(Role::Owner, &bucket)
-            && node.membership.own_versions().cluster >= Feature::StorageOptions.since()
             && (is_known || known.len() < PRECAUTIONS_MAX);
         let is_user = self.may(Role::Read, &bucket) || self.may(Role::Write, &bucket);
         if is_user && table.has_storage(&bucket, change) && !overrides {
@@ -89,7 +84,6 @@ impl Admin {
         }
         // A change in a closed region might never reach the others.
         node.membership.regions.role().check_open()?;
-        upgrade::require(&NodeHost::new(node), Feature::StorageOptions, false).await?;
         if mode == ChangeMode::Check {
             return node.access.check_storage(&bucket, change);
         }

@@ -1,6 +1,5 @@
-//! Handles the RPCs that purge (*reap*) tombstones: `Admin.reaping` and `Admin.reapMany`. The latter checks or removes
-//! thousands of keys without an *audit*, the usual cluster-wide check for older copies. It applies the same local
-//! checks as the request for a single key, but does not report why a key was kept.
+//! Handles the RPCs that purge (*reap*) tombstones: `Admin.reaping` and `Admin.reapMany`. The latter checks thousands
+//! of keys, but does not report why a key would be kept.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -8,24 +7,20 @@ use control::reaper;
 use dynamo::{
     hlc,
     layout::View,
-    operation::Failure,
+    operation::{ErrorCode, Failure},
     record,
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use reports::reap::ReapRequest;
 use schema::convert::{Reap, ReapCheck, ReapManyRequest};
 use serde_json::{Value, json};
+use server::process::clock::wall_ms;
 
 use super::Admin;
 use crate::host::NodeHost;
 
 /// How many keys to check before yielding: less than a millisecond's work.
 const KEYS_PER_TURN: usize = 64;
-
-/// The clock by which values expire on this node.
-pub(super) fn clock_now() -> u64 {
-    hlc::clock_of(server::process::clock::wall_ms())
-}
 
 impl Admin {
     pub(super) async fn answer_reaping(&self, request: ReapRequest) -> Result<Value, Failure> {
@@ -46,10 +41,15 @@ impl Admin {
         }
     }
 
-    /// Checks whether records can be reaped, and reaps them if the request says so.
-    pub(super) async fn check_or_reap(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
+    /// Checks whether records can be reaped.
+    pub(super) async fn check_reapable(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
+        if many.is_removal {
+            let message = "only audits remove keys; nothing was done. Use `quorate reap` of the current release";
+            return Err(Failure::new(ErrorCode::Unsupported, message));
+        }
         self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;
-        let (clock, mut running, mut results) = (clock_now(), BTreeMap::new(), Vec::with_capacity(many.keys.len()));
+        let (clock, mut running, mut results) =
+            (hlc::clock_of(wall_ms()), BTreeMap::new(), Vec::with_capacity(many.keys.len()));
         for some in many.keys.chunks(KEYS_PER_TURN) {
             let views: Vec<View> = some.iter().map(|reap| self.view(&reap.address)).collect();
             for view in &views {
@@ -67,9 +67,6 @@ impl Admin {
                     .map(|(result, view)| ReapCheck { is_clear: result.is_clear && is_quiet(view), ..result }),
             );
             tokio::task::yield_now().await;
-        }
-        if many.is_removal {
-            self.remove_many(&many.keys, &mut results, clock).await;
         }
         Ok(results)
     }
@@ -103,26 +100,5 @@ impl Admin {
             Ok(ReapCheck { is_clear: is_dead && !is_hinted, digest })
         };
         keys.iter().zip(views).zip(records).map(check).collect()
-    }
-
-    /// Reaps the records that passed the checks and still have the digest in the request.
-    async fn remove_many(&self, keys: &[Reap], results: &mut [ReapCheck], clock: u64) {
-        let (mut places, mut operations) = (Vec::new(), Vec::new());
-        for (at, (reap, result)) in keys.iter().zip(results.iter_mut()).enumerate() {
-            let view = self.view(&reap.address);
-            let since = self.driver.ring_snapshot().layout().spans.of(view.prefix).since;
-            // While the key's partition moves, a former owner may bring the record back.
-            let is_settled = (view.lo, view.hi) == (since, since);
-            result.is_clear &= is_settled && result.digest.is_none_or(|digest| digest == reap.digest);
-            if result.is_clear && result.digest.is_some() {
-                places.push(at);
-                let (store_key, digest) = (reap.address.store_key, reap.digest);
-                operations.push(WriteOperation::Reap { view, store_key, digest, clock });
-            }
-        }
-        let outcomes = self.driver.node.store.write_all(operations).await;
-        for (at, outcome) in places.into_iter().zip(outcomes) {
-            results[at].is_clear = outcome == Ok(ReplicaReply::Stored);
-        }
     }
 }

@@ -7,15 +7,13 @@ use control::{
     ClusterState, Host, lock_out,
     ring::{decommission, descriptions, plan},
     state::is_barred,
-    upgrade,
 };
 use dynamo::{
     autopilot::is_author,
     ident::NodeId,
-    layout::{ConflictRule, Layout},
+    layout::Layout,
     operation::{ErrorCode, Failure},
     staging::{Change, Subject, changes_to_revert},
-    upgrade::Feature,
 };
 use schema::convert::{HistoryEntry, StagedPlan, TRANSFERS_MAX, Transfer, Transfers};
 use server::{membership::PeerHealth, worker::NodeParts};
@@ -32,12 +30,6 @@ pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result
              directory to give it a new identity"
         );
         return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
-    }
-    // Check when staging, not only at the commit: a member whose release lacks strong buckets could not decode the
-    // staged changes.
-    let is_strong = |change: &Change| matches!(change, Change::Bucket { properties, .. } if properties.conflict_rule == ConflictRule::Strong);
-    if changes.iter().any(is_strong) {
-        upgrade::require(&NodeHost::new(node), Feature::StrongBuckets, layout.has_strong_bucket()).await?;
     }
     NodeHost::new(node).blocking(move |host| host.stage_changes(changes)).await?;
     let staged = plan::staging(&NodeHost::new(node)).await;

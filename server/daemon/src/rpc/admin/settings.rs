@@ -7,7 +7,6 @@ use dynamo::{
     custody::SETTING_FALLBACKS,
     maintenance::{SETTING_MAX_RATE, max_rate},
     operation::Failure,
-    upgrade::Feature,
 };
 use reports::settings::{self, MaxRate, SettingsAction, SettingsReport};
 use server::membership::unblocked;
@@ -24,21 +23,18 @@ impl Admin {
         let mut unconfirmed = Vec::new();
         if let Some(change) = action.change()? {
             node.membership.regions.role().check_open()?;
-            let (feature, value) = match change.name {
-                SETTING_FALLBACKS => (Feature::Custodians, change.encode()),
-                // The rate limit needs only the settings table, which was introduced with tombstone purging (reaping).
-                // Releases that do not know the entry still propagate it.
-                SETTING_MAX_RATE => (Feature::Reaping, settings::show_rate(change.value)),
-                _ => (Feature::Reaping, settings::show(change.value)),
+            let value = match change.name {
+                SETTING_FALLBACKS => change.encode(),
+                SETTING_MAX_RATE => settings::show_rate(change.value),
+                _ => settings::show(change.value),
             };
-            upgrade::require(&NodeHost::new(node), feature, false).await?;
             let act = format!("set {} to {value}", change.name);
             let membership = Arc::clone(&node.membership);
             // Changing the number of fallbacks changes which nodes may hold a partition's data, so unreachable nodes
             // then block all tombstone purging. Setting the same value again must therefore be a no-op.
             let is_repeated = || {
                 let current = settings::fallbacks(&node.membership.state().settings.get());
-                current.and_then(|it| it.count).is_some_and(|count| change.value == Some(count.into()))
+                current.count.is_some_and(|count| change.value == Some(count.into()))
             };
             let may_skip = change.name == SETTING_FALLBACKS && is_repeated();
             if may_skip {
@@ -55,12 +51,11 @@ impl Admin {
         }
         let membership = Arc::clone(&node.membership);
         let settings = unblocked(move || Ok(membership.settings())).await?;
-        let in_effect = settings.version() >= Feature::Reaping.since();
         Ok(SettingsReport {
             settings: settings::list(&settings),
-            fallbacks: settings::fallbacks(&settings),
+            fallbacks: Some(settings::fallbacks(&settings)),
             max_rate: Some(MaxRate { bytes_per_second: max_rate(&settings) }),
-            in_effect,
+            in_effect: true,
             unconfirmed,
         })
     }

@@ -10,7 +10,6 @@ use dynamo::{
     planner::limits::{STRONG_EPOCH_MAX, bucket_epochs_left},
     replica::SOFT_PERCENT,
     ring::topology::LISTED_PEERS_MAX,
-    upgrade::{ClusterVersion, Feature},
 };
 use reports::{
     backup::RESTORING,
@@ -41,7 +40,6 @@ pub(super) fn of(
     warnings.extend(own_membership(node, known));
     warnings.extend(security(node));
     warnings.extend(regions(node));
-    warnings.extend(unenforced(node, known));
     warnings.extend(gossip(node, known));
     warnings.extend(damage(store, hints));
     warnings.extend(space(node, store, hints));
@@ -149,15 +147,6 @@ fn regions(node: &NodeParts) -> Vec<CodedWarning> {
         )));
     }
     warnings
-}
-
-/// Warns of members that ignore the users or strong buckets that an earlier release let the cluster have.
-fn unenforced(node: &NodeParts, known: &RingSnapshot) -> Option<CodedWarning> {
-    let is_in_use = node.access.is_in_use() || known.layout().has_strong_bucket();
-    let state = is_in_use.then(|| node.membership.upgrade_state(|_| false))?;
-    let who = state.who_runs_what(|versions| versions.supported < ClusterVersion::USERS);
-    let text = format!("{who}, which ignores this cluster's users, limits and strong buckets: upgrade it now");
-    (!who.is_empty()).then(|| Code::ReleaseTooOld.warning(text))
 }
 
 fn gossip(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
@@ -380,7 +369,7 @@ fn rounded(ms: u64) -> String {
 fn fallbacks_advice(node: &NodeParts, known: &RingSnapshot) -> Option<CodedWarning> {
     let (settings, layout) = (node.membership.state.settings.get(), known.layout());
     let is_unset = Custody::of(&settings) == Custody::OFF && settings.get(SETTING_FALLBACKS).is_none();
-    let is_useful = settings.version() >= Feature::Custodians.since() && Custody::DEFAULT.limits(layout);
+    let is_useful = Custody::DEFAULT.limits(layout);
     let text = format!(
         "any node that is down stops all reaping. After `quorate settings set {SETTING_FALLBACKS} {FALLBACKS_DEFAULT}`, \
          it blocks only its share, but only {} nodes accept writes for a key. Set it to `off` to dismiss this",

@@ -109,7 +109,7 @@ fn open_within(directory: &Path, max_bytes: u64) -> Store {
 }
 
 fn compressing(store: Store) -> Store {
-    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.prepare(ClusterVersion::OLDEST).unwrap();
     store.set_compressed_buckets(["b".to_owned()].into());
     store
 }
@@ -228,7 +228,7 @@ fn compaction_converts_both_ways_but_only_in_format_7_and_when_told() {
     write(&store, 0..KEYS);
     compact(&store);
     assert_eq!(ratio(&store), None);
-    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.prepare(ClusterVersion::OLDEST).unwrap();
     compact(&store);
     assert!(ratio(&store) >= Some(3));
     drop(store);
@@ -339,7 +339,7 @@ fn a_record_that_is_too_large_to_rewrite_takes_only_deletes_and_the_store_stays_
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(merge(&compressing(open(directory.path())), 0, 1, Some(1_000_000)), ReplicaReply::Stored);
     let store = open_within(directory.path(), 2 << 20);
-    store.prepare(ClusterVersion::FENCES).unwrap();
+    store.prepare(ClusterVersion::OLDEST).unwrap();
     store.set_compressed_buckets(Default::default());
     assert_eq!(merge(&store, 0, 2, Some(10)), ReplicaReply::Failed(error::full()));
     assert_eq!(store.status().shards[0].space_level, SpaceLevel::Full);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use control::{ClusterState, upgrade};
+use control::ClusterState;
 use dynamo::{
     access::StorageChange,
     feed::log::{ALL_BUCKETS, PAGE_ENTRIES_MAX, Page, Position, Request},
@@ -13,7 +13,6 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     record::RecordError,
     replica::ReplicaReply,
-    upgrade::Feature,
 };
 use futures_util::{StreamExt, stream};
 use reports::backup::{BackupReport, LogPage};
@@ -42,7 +41,6 @@ impl Admin {
             return Ok(BackupReport::default());
         }
         node.membership.regions.role().check_open()?;
-        upgrade::require(&peers, Feature::StorageOptions, false).await?;
         let (access, change) =
             (Arc::clone(&node.access), StorageChange { feed_ms: Some(retention_ms), ..StorageChange::default() });
         unblocked(move || access.set_storage(ALL_BUCKETS, change)).await?;
