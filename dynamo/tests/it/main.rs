@@ -6,6 +6,7 @@ mod counterexamples;
 mod data_types;
 mod delta;
 mod expiring;
+mod frozen;
 mod hints;
 mod large_rings;
 mod layout;
