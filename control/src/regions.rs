@@ -10,7 +10,6 @@
 //! [`Host`].
 
 mod changes;
-mod codec;
 mod consensus;
 mod forwarding;
 mod gateway;
@@ -38,10 +37,12 @@ use std::{
     sync::Arc,
 };
 
+use dynamo::codec;
+pub use dynamo::codec::Codec;
+
 pub(crate) use self::reaping::failed_region;
 pub use self::{
     changes::{Command, Progress},
-    codec::Codec,
     generations::{Generation, Series, has_region_state, seal, sealed_epoch},
     host::{Host, LocalState, Sender, Target},
     import_fence::ImportTag,

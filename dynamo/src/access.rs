@@ -25,7 +25,12 @@ use self::{
     account::{Account, Grant, GrantState},
     storage::Options,
 };
-use crate::{hlc, ident::NodeId, layout::codec::Writer, staging::Timestamp};
+use crate::{
+    codec::{Codec, write_all},
+    hlc,
+    ident::NodeId,
+    staging::Timestamp,
+};
 
 /// The maximum number of users, and of buckets with limits, including deleted ones.
 pub const ENTRIES_MAX: usize = 10_000;
@@ -643,12 +648,11 @@ impl AccessTable {
 
     /// Identifies the creations and removals of users that this table has.
     fn fingerprint(&self) -> u128 {
-        let mut writer = Writer(Vec::new());
+        let bytes = &mut Vec::new();
         for (name, account) in &self.accounts {
-            writer.text(name);
-            account.since.write(&mut writer);
+            write_all!(bytes, name, account.since);
         }
-        xxh3_128(&writer.0)
+        xxh3_128(bytes)
     }
 
     fn forget_old_commits(&mut self) {

@@ -11,19 +11,18 @@
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
+use bytes::Bytes;
+
 use crate::{
+    codec::{Codec, Malformed, converted, write_all},
     hlc,
     ident::NodeId,
-    layout::codec::{DecodeError, Reader, Writer},
     staging::Timestamp,
     upgrade::ClusterVersion,
 };
 
 /// The format, as the first byte. New state goes into new entries, never into a new format.
 const FORMAT: u8 = 1;
-
-/// The minimum size of an entry: an empty name, a timestamp and an empty value.
-const ENTRY_BYTES_MIN: usize = 4 + 8 + 16 + 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -37,6 +36,10 @@ struct Entry {
     timestamp: Timestamp,
     value: Vec<u8>,
 }
+
+converted!(Entry as (Timestamp, Bytes), |it| (it.timestamp, it.value.clone().into()), |(timestamp, value)| {
+    Some(Self { timestamp, value: value.into() })
+});
 
 /// An error in decoding a table of settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,36 +115,22 @@ impl Settings {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer(Vec::new());
-        writer.u8(FORMAT);
-        writer.bytes(&self.version.0.to_be_bytes());
-        writer.count(self.entries.len());
-        for (name, Entry { timestamp, value }) in &self.entries {
-            writer.text(name);
-            timestamp.write(&mut writer);
-            writer.count(value.len());
-            writer.bytes(value);
-        }
-        writer.0
+        let mut encoded = Vec::new();
+        let bytes = &mut encoded;
+        write_all!(bytes, FORMAT, self.version.0, self.entries);
+        encoded
     }
 
     /// Decodes a table. Any input gives a table or an error, never a panic.
-    pub fn decode(bytes: &[u8]) -> Result<Self, SettingsDecodeError> {
-        let mut reader = Reader(bytes);
-        match reader.u8()? {
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, SettingsDecodeError> {
+        match u8::read(&mut bytes)? {
             FORMAT => {}
             format => return Err(SettingsDecodeError::Format(format)),
         }
-        let mut settings = Self { version: ClusterVersion(reader.u16()?), entries: BTreeMap::new() };
-        for _ in 0..reader.count(ENTRY_BYTES_MIN)? {
-            let (name, timestamp, length) = (reader.text()?, Timestamp::read(&mut reader)?, reader.count(1)?);
-            if settings.entries.last_key_value().is_some_and(|(last, _)| *last >= name) {
-                return Err(SettingsDecodeError::Damaged);
-            }
-            settings.entries.insert(name, Entry { timestamp, value: reader.take(length)?.to_vec() });
-        }
-        let is_whole = reader.0.is_empty() && settings.version >= ClusterVersion::UNSET;
-        if is_whole { Ok(settings) } else { Err(SettingsDecodeError::Damaged) }
+        let (version, entries) = Codec::decode(bytes)?;
+        let settings = Self { version: ClusterVersion(version), entries };
+        let is_sound = settings.version >= ClusterVersion::UNSET;
+        if is_sound { Ok(settings) } else { Err(SettingsDecodeError::Damaged) }
     }
 }
 
@@ -151,8 +140,8 @@ impl Default for Settings {
     }
 }
 
-impl From<DecodeError> for SettingsDecodeError {
-    fn from(_: DecodeError) -> Self {
+impl From<Malformed> for SettingsDecodeError {
+    fn from(_: Malformed) -> Self {
         Self::Damaged
     }
 }

@@ -7,6 +7,7 @@ use quorate_tests::repository;
 /// The layers of `dynamo`: a file may use only files of a lower rank.
 const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("bug", 0),
+    ("codec", 0),
     ("tick", 0),
     ("ident", 0),
     ("hlc", 0),
@@ -35,6 +36,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("token", 3),
     ("crdt", 3),
     ("reserved", 4),
+    ("region_codec", 5),
     ("custody", 4),
     ("command", 5),
     ("group", 4),

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
+    codec::Codec,
     ident::{StoreKey, is_bucket_name, is_stored_name},
     layout::{Layout, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},

@@ -82,14 +82,14 @@ impl<H: Host> Replicator<H> {
     /// The latest vote of any acceptor in the settings, if it is on this version or a later one.
     fn inherited_vote(&self, version: u64) -> Option<(Ballot, RegionList)> {
         let stored = self.host.settings().get(&vote_setting(version))?.to_vec();
-        <(Ballot, RegionList)>::decode(&stored.into()).filter(|(_, list)| list.version >= version)
+        <(Ballot, RegionList)>::decode(&stored).ok().filter(|(_, list)| list.version >= version)
     }
 
     /// This acceptor's votes on versions that are not decided.
     fn open_votes(&self) -> Result<Vec<Vote>, Failure> {
         let stored = self.host.votes()?;
-        let votes = if stored.is_empty() { Some(Vec::new()) } else { Vec::<Vote>::decode(&stored) };
-        let mut votes = votes.ok_or_else(|| Failure::new(ErrorCode::Corrupt, "the votes on regions are damaged"))?;
+        let votes = if stored.is_empty() { Ok(Vec::new()) } else { Vec::<Vote>::decode(&stored) };
+        let mut votes = votes.map_err(|_| Failure::new(ErrorCode::Corrupt, "the votes on regions are damaged"))?;
         votes.retain(|vote| vote.version > self.decided_version());
         Ok(votes)
     }

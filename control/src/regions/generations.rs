@@ -288,7 +288,7 @@ impl<H: Host> Replicator<H> {
 
     pub(super) fn generation(&self, series: Series) -> Generation {
         let settings = self.host.settings();
-        settings.get(&series.setting()).and_then(|bytes| Generation::decode(&bytes.to_vec().into())).unwrap_or_default()
+        settings.get(&series.setting()).and_then(|bytes| Generation::decode(bytes).ok()).unwrap_or_default()
     }
 }
 

@@ -9,7 +9,11 @@ use dynamo::{
     settings::Settings,
 };
 
-use super::{Codec, codec::structure, invalid};
+use super::{
+    Codec,
+    codec::{structure, variants},
+    invalid,
+};
 
 /// The maximum number of owners of a key across all regions, since a record can hold siblings from each. Changes that
 /// exceed it are refused. But regions change their rings independently and can exceed it together, so nothing may rely
@@ -104,6 +108,8 @@ structure!(RegionList { lineage, version, term, regions, primary, change, ballot
 structure!(Region { id, name, endpoints, ring });
 structure!(RingInfo { id, epoch, replicas, acceptors, addresses });
 structure!(Change { region, phase });
+structure!(RegionId { 0 });
+variants!(Phase { 0 Joining, 1 Draining, 2 Leaving, 3 Preparing, 4 Promoting, 5 Recovering });
 
 impl RegionList {
     pub fn region(&self, id: RegionId) -> Option<&Region> {
@@ -206,7 +212,7 @@ impl Membership {
     pub fn of(settings: &Settings) -> Option<Self> {
         let stored = settings.get(SETTING)?;
         // The last field, `peak_owners`, is optional.
-        Self::decode(&stored.to_vec().into()).or_else(|| Self::decode(&[stored, &[0]].concat().into()))
+        Self::decode(stored).or_else(|_| Self::decode(&[stored, &[0]].concat())).ok()
     }
 
     /// Adds it to the settings, where the highest version wins.

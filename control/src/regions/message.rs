@@ -173,6 +173,7 @@ pub enum Answer {
     Failed(Failure),
 }
 
+structure!(Sender { id, epoch, mark });
 structure!(Call { from, to, lineage, version, list, token, request });
 structure!(Response { newer, token, reply });
 variants!(Request {

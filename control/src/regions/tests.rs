@@ -158,12 +158,12 @@ fn damaged_calls_are_refused_or_decode_to_exactly_their_bytes() {
     let request = Request::Records { queries, needs_all: true };
     let call = Call { from: me, to: me, lineage: 1, version: 2, list: Some(list), token: 3, request };
     let bytes = Bytes::from(call.encode());
-    assert_eq!(Call::decode(&bytes), Some(call));
+    assert_eq!(Call::decode(&bytes), Ok(call));
     for at in 0..bytes.len() {
-        assert_eq!(Call::decode(&bytes.slice(..at)), None);
+        assert!(Call::decode(&bytes[..at]).is_err());
         let mut damaged = bytes.to_vec();
         damaged[at] ^= 0xff;
-        assert!(Call::decode(&damaged.clone().into()).is_none_or(|call| call.encode() == damaged));
+        assert!(Call::decode(&damaged).ok().is_none_or(|call| call.encode() == damaged));
     }
 }
 

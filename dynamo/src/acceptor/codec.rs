@@ -9,106 +9,65 @@
 //! Integers are big-endian.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{AcceptedLayout, Acceptor, Ballot};
-use crate::layout::codec::{DecodeError, Reader, Writer};
+use crate::codec::{Codec, Malformed, expect_end, read, structure, write_all};
 
 /// The format version, stored as the first byte.
 const ACCEPTOR_FORMAT: u8 = 1;
 
-/// Where the checksummed bytes begin.
-const BODY_AT: usize = 1 + 16;
-
 /// An error in decoding an acceptor's state. The acceptor must not vote on the current epoch, but may vote on the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AcceptorDecodeError {
-    /// The first byte names a format this program does not know.
+    #[error(
+        "unknown acceptor state format {0} (this version writes {ACCEPTOR_FORMAT}); the node cannot vote on the next epoch"
+    )]
     Format(u8),
     /// The bytes are malformed, or their checksum does not match.
+    #[error("the acceptor state is damaged; the node cannot vote on the next epoch")]
     Damaged,
 }
+
+structure!(Ballot { round, proposer });
 
 impl Acceptor {
     /// Encodes the state, which must be durable before a reply is sent.
     pub fn encode(&self) -> Vec<u8> {
-        let accepted_bytes = self.accepted.as_ref().map_or(0, |accepted| accepted.layout.len());
-        let mut writer = Writer(Vec::with_capacity(BODY_AT + 64 + accepted_bytes));
-        writer.u8(ACCEPTOR_FORMAT);
-        writer.bytes(&[0; BODY_AT - 1]);
-        writer.bytes(&self.epoch.to_be_bytes());
-        write_ballot(&mut writer, self.promised);
-        writer.u8(u8::from(self.has_lost_promises));
-        writer.u8(u8::from(self.accepted.is_some()));
-        if let Some(accepted) = &self.accepted {
-            write_ballot(&mut writer, accepted.ballot);
-            writer.bytes(&accepted.layout);
-        }
-        let mut bytes = writer.0;
-        let checksum = xxh3_128(&bytes[BODY_AT..]);
-        bytes[1..BODY_AT].copy_from_slice(&checksum.to_be_bytes());
+        let body = &mut Vec::new();
+        let ballot = self.accepted.as_ref().map(|accepted| accepted.ballot);
+        write_all!(body, self.epoch, self.promised, self.has_lost_promises, ballot);
+        body.extend_from_slice(self.accepted.as_ref().map_or(&[][..], |accepted| &accepted.layout[..]));
+        let mut bytes = (ACCEPTOR_FORMAT, xxh3_128(body)).encode();
+        bytes.append(body);
         bytes
     }
 
     /// Decodes an acceptor's state. Any input gives a state or an error, never a panic.
-    pub fn decode(bytes: &[u8]) -> Result<Self, AcceptorDecodeError> {
-        let mut reader = Reader(bytes);
-        let format = reader.u8()?;
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, AcceptorDecodeError> {
+        let bytes = &mut bytes;
+        let format = u8::read(bytes)?;
         if format != ACCEPTOR_FORMAT {
             return Err(AcceptorDecodeError::Format(format));
         }
-        let checksum = u128::from_be_bytes(reader.array()?);
-        if checksum != xxh3_128(reader.0) {
+        let checksum = u128::read(bytes)?;
+        if checksum != xxh3_128(bytes) {
             return Err(AcceptorDecodeError::Damaged);
         }
-        let epoch = u64::from_be_bytes(reader.array()?);
-        let promised = read_ballot(&mut reader)?;
-        let has_lost_promises = reader.flag()?;
-        let accepted = if reader.flag()? {
-            let ballot = read_ballot(&mut reader)?;
-            Some(AcceptedLayout { ballot, layout: Bytes::copy_from_slice(core::mem::take(&mut reader.0)) })
-        } else {
-            None
-        };
-        if reader.0.is_empty() {
-            Ok(Self { epoch, promised, accepted, has_lost_promises })
-        } else {
-            Err(AcceptorDecodeError::Damaged)
+        let mut acceptor =
+            Self { epoch: read(bytes)?, promised: read(bytes)?, has_lost_promises: read(bytes)?, accepted: None };
+        match read(bytes)? {
+            Some(ballot) => acceptor.accepted = Some(AcceptedLayout { ballot, layout: Bytes::copy_from_slice(bytes) }),
+            None => expect_end(bytes)?,
         }
+        Ok(acceptor)
     }
 }
 
-fn write_ballot(writer: &mut Writer, ballot: Ballot) {
-    writer.bytes(&ballot.round.to_be_bytes());
-    writer.node(ballot.proposer);
-}
-
-fn read_ballot(reader: &mut Reader<'_>) -> Result<Ballot, AcceptorDecodeError> {
-    Ok(Ballot { round: u64::from_be_bytes(reader.array()?), proposer: reader.node()? })
-}
-
-impl From<DecodeError> for AcceptorDecodeError {
-    fn from(_: DecodeError) -> Self {
+impl From<Malformed> for AcceptorDecodeError {
+    fn from(_: Malformed) -> Self {
         Self::Damaged
     }
 }
-
-impl fmt::Display for AcceptorDecodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Format(format) => write!(
-                formatter,
-                "unknown acceptor state format {format} (this version writes {ACCEPTOR_FORMAT}); the node cannot \
-                 vote on the next epoch"
-            ),
-            Self::Damaged => {
-                formatter.write_str("the acceptor state is damaged; the node cannot vote on the next epoch")
-            }
-        }
-    }
-}
-
-impl core::error::Error for AcceptorDecodeError {}

@@ -37,234 +37,98 @@
 
 mod first;
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
-
 use super::{AccessTable, Account, Entry, Grant, GrantState, Limits, Options, Right, Role};
-use crate::{
-    ident::NodeId,
-    layout::codec::{DecodeError, Reader, Writer},
-    staging::Timestamp,
-};
+use crate::codec::{Buffer, Codec, Malformed, expect_end, read, read_map, structure, variants, write_all, write_map};
 
 const FORMAT_CAUSAL: u8 = 4;
 const FORMAT: u8 = 3;
 const FORMAT_OF_RATES: u8 = 2;
 
-const KIND_RIGHT: u8 = 0;
-const KIND_TOKEN: u8 = 1;
-const KIND_TOKEN_ONLY: u8 = 2;
+structure!(Entry<T> { timestamp, value });
+structure!(Limits { operations, bytes, stored_bytes });
+structure!(Right { role, buckets });
+structure!(GrantState { entry, revocations, seen });
+structure!(Options { max_bytes, evicting, compressed, protected, feeds });
+variants!(Role { 0 Read, 1 Write, 2 Owner, 3 Operator });
+variants!(Grant { 0 Right(right), 1 Token(hash), 2 TokenOnly });
 
-/// The minimum size of an entry and of a grant. A table whose counts exceed the remaining bytes is rejected.
-const ENTRY_BYTES_MIN: usize = 4 + STAMP_BYTES + 1;
-const GRANT_BYTES_MIN: usize = 1 + STAMP_BYTES + 1;
-const STAMP_BYTES: usize = 8 + 16;
+/// The operations and bytes of [`Limits`].
+type Rates = (u32, u64);
 
 impl AccessTable {
-    pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer(Vec::new());
+    pub fn encode(&self) -> Buffer {
+        let mut encoded = Buffer::new();
+        let bytes = &mut encoded;
         let mut limits = self.accounts.values().filter_map(|account| account.limits.value);
-        let has_stored = self.is_causal || limits.any(|limits| limits.stored_bytes > 0);
-        writer.u8(if self.is_causal {
+        let format = if self.is_causal {
             FORMAT_CAUSAL
-        } else if has_stored {
+        } else if limits.any(|limits| limits.stored_bytes > 0) {
             FORMAT
         } else {
             FORMAT_OF_RATES
-        });
-        writer.count(self.accounts.len());
-        for (name, account) in &self.accounts {
-            writer.text(name);
-            account.since.write(&mut writer);
-            write_entry(&mut writer, &account.limits, if has_stored { write_limits } else { write_rates });
-            writer.count(account.grants.len());
-            for (grant, GrantState { entry, revocations, seen }) in &account.grants {
-                write_grant(&mut writer, grant);
-                write_entry(&mut writer, entry, |writer, expires_ms| writer.bytes(&expires_ms.to_be_bytes()));
-                if self.is_causal {
-                    writer.bytes(&revocations.to_be_bytes());
-                    writer.count(seen.len());
-                    for (node, clock) in seen {
-                        writer.bytes(&node.0.to_be_bytes());
-                        writer.bytes(&clock.to_be_bytes());
-                    }
-                }
-            }
-        }
-        write_entries(&mut writer, &self.buckets, write_limits);
-        write_entries(&mut writer, &self.commits, |writer, user| writer.text(user));
+        };
+        format.write(bytes);
+        write_map(&self.accounts, bytes, |account, bytes| write_account(account, format, bytes));
+        write_all!(bytes, self.buckets, self.commits);
         if self.is_causal {
-            writer.u8(self.opening.is_some().into());
-        }
-        if let Some((timestamp, fingerprint)) = self.opening {
-            timestamp.write(&mut writer);
-            writer.bytes(&fingerprint.to_be_bytes());
+            self.opening.write(bytes);
         }
         if self.options != Options::default() {
-            write_entries(&mut writer, &self.options.max_bytes, |writer, bytes| writer.bytes(&bytes.to_be_bytes()));
-            write_entries(&mut writer, &self.options.evicting, |_, ()| ());
-            write_entries(&mut writer, &self.options.compressed, |_, ()| ());
-            write_entries(&mut writer, &self.options.protected, |_, ()| ());
-            write_entries(&mut writer, &self.options.feeds, |writer, ms| writer.bytes(&ms.to_be_bytes()));
+            self.options.write(bytes);
         }
-        writer.0
+        encoded
     }
 
     /// Decodes a table. Any input gives a table or an error, never a panic.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader(bytes);
-        let mut table = match reader.u8()? {
-            first::FORMAT => first::read(&mut reader)?,
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, Malformed> {
+        let bytes = &mut bytes;
+        let mut table = match u8::read(bytes)? {
+            first::FORMAT => first::read_table(bytes)?,
             format @ (FORMAT_CAUSAL | FORMAT | FORMAT_OF_RATES) => Self {
-                accounts: read_map(&mut reader, ENTRY_BYTES_MIN, read_text, |reader| read_account(reader, format))?,
-                buckets: read_entries(&mut reader, read_limits)?,
-                commits: read_entries(&mut reader, read_text)?,
+                accounts: read_map(bytes, |bytes| read_account(format, bytes))?,
+                buckets: read(bytes)?,
+                commits: read(bytes)?,
                 is_causal: format == FORMAT_CAUSAL,
                 ..Self::default()
             },
-            other => return Err(DecodeError::Choice { field: "format for users and permissions", value: other }),
+            value => return Err(Malformed::Choice { field: "format for users and permissions", value }),
         };
-        if table.is_causal && reader.flag()? {
-            table.opening = Some((Timestamp::read(&mut reader)?, u128::from_be_bytes(reader.array()?)));
+        if table.is_causal {
+            table.opening = read(bytes)?;
         }
-        if !reader.0.is_empty() {
-            table.options = Options {
-                max_bytes: read_entries(&mut reader, read_u64)?,
-                evicting: read_entries(&mut reader, |_| Ok(()))?,
-                compressed: read_entries(&mut reader, |_| Ok(()))?,
-                protected: read_entries(&mut reader, |_| Ok(()))?,
-                feeds: read_entries(&mut reader, read_u64)?,
-            };
+        if !bytes.is_empty() {
+            table.options = read(bytes)?;
         }
-        if !reader.0.is_empty() {
-            return Err(DecodeError::Trailing(reader.0.len()));
-        }
+        expect_end(bytes)?;
         table.list_users();
         Ok(table)
     }
 }
 
-fn write_entries<T>(writer: &mut Writer, entries: &BTreeMap<String, Entry<T>>, write: fn(&mut Writer, &T)) {
-    writer.count(entries.len());
-    for (name, entry) in entries {
-        writer.text(name);
-        write_entry(writer, entry, write);
+fn write_account(Account { since, limits, grants }: &Account, format: u8, bytes: &mut Buffer) {
+    match format {
+        FORMAT_OF_RATES => write_all!(bytes, since, limits.timestamp, limits.value.map(|it| (it.operations, it.bytes))),
+        _ => write_all!(bytes, since, limits),
+    }
+    match format {
+        FORMAT_CAUSAL => grants.write(bytes),
+        _ => write_map(grants, bytes, |state, bytes| state.entry.write(bytes)),
     }
 }
 
-fn write_entry<T>(writer: &mut Writer, Entry { timestamp, value }: &Entry<T>, write: fn(&mut Writer, &T)) {
-    timestamp.write(writer);
-    writer.u8(u8::from(value.is_some()));
-    if let Some(value) = value {
-        write(writer, value);
-    }
+fn read_account(format: u8, bytes: &mut &[u8]) -> Result<Account, Malformed> {
+    let read_entry = |bytes: &mut &[u8]| Entry::<u64>::read(bytes).map(GrantState::from);
+    Ok(Account {
+        since: read(bytes)?,
+        limits: if format == FORMAT_OF_RATES { read_rates(bytes)? } else { read(bytes)? },
+        grants: if format == FORMAT_CAUSAL { read(bytes)? } else { read_map(bytes, read_entry)? },
+    })
 }
 
-fn write_grant(writer: &mut Writer, grant: &Grant) {
-    match grant {
-        Grant::Right(Right { role, buckets }) => {
-            writer.u8(KIND_RIGHT);
-            writer.u8(*role as u8);
-            writer.text(buckets);
-        }
-        Grant::Token(hash) => {
-            writer.u8(KIND_TOKEN);
-            writer.bytes(hash);
-        }
-        Grant::TokenOnly => writer.u8(KIND_TOKEN_ONLY),
-    }
+fn read_rates(bytes: &mut &[u8]) -> Result<Entry<Limits>, Malformed> {
+    Entry::<Rates>::read(bytes).map(|Entry { timestamp, value }| Entry { timestamp, value: value.map(limits_of) })
 }
 
-/// Reads pairs whose keys ascend.
-fn read_map<K: Ord, V>(
-    reader: &mut Reader<'_>,
-    pair_bytes_min: usize,
-    read_key: fn(&mut Reader<'_>) -> Result<K, DecodeError>,
-    read_value: impl Fn(&mut Reader<'_>) -> Result<V, DecodeError>,
-) -> Result<BTreeMap<K, V>, DecodeError> {
-    let mut pairs = BTreeMap::new();
-    for _ in 0..reader.count(pair_bytes_min)? {
-        let (key, value) = (read_key(reader)?, read_value(reader)?);
-        if pairs.last_key_value().is_some_and(|(last, _)| *last >= key) {
-            return Err(DecodeError::BucketOrder);
-        }
-        pairs.insert(key, value);
-    }
-    Ok(pairs)
-}
-
-fn read_entries<T>(
-    reader: &mut Reader<'_>,
-    read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
-) -> Result<BTreeMap<String, Entry<T>>, DecodeError> {
-    // Merges can exceed any limit on the number of entries.
-    read_map(reader, ENTRY_BYTES_MIN, read_text, |reader| read_entry(reader, read))
-}
-
-fn read_entry<T>(
-    reader: &mut Reader<'_>,
-    read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
-) -> Result<Entry<T>, DecodeError> {
-    let timestamp = Timestamp::read(reader)?;
-    Ok(Entry { timestamp, value: if reader.flag()? { Some(read(reader)?) } else { None } })
-}
-
-fn read_account(reader: &mut Reader<'_>, format: u8) -> Result<Account, DecodeError> {
-    let since = Timestamp::read(reader)?;
-    let limits = read_entry(reader, if format >= FORMAT { read_limits } else { read_rates })?;
-    let grants = read_map(reader, GRANT_BYTES_MIN, read_grant, |reader| {
-        let mut state = GrantState::from(read_entry(reader, read_u64)?);
-        if format == FORMAT_CAUSAL {
-            state.revocations = read_u64(reader)?;
-            state.seen = read_map(reader, STAMP_BYTES, |it| it.array().map(u128::from_be_bytes).map(NodeId), read_u64)?;
-        }
-        Ok(state)
-    })?;
-    Ok(Account { since, limits, grants })
-}
-
-fn read_grant(reader: &mut Reader<'_>) -> Result<Grant, DecodeError> {
-    match reader.u8()? {
-        KIND_RIGHT => read_right(reader).map(Grant::Right),
-        KIND_TOKEN => reader.array().map(Grant::Token),
-        KIND_TOKEN_ONLY => Ok(Grant::TokenOnly),
-        value => Err(DecodeError::Choice { field: "grant", value }),
-    }
-}
-
-fn read_right(reader: &mut Reader<'_>) -> Result<Right, DecodeError> {
-    let role = match reader.u8()? {
-        0 => Role::Read,
-        1 => Role::Write,
-        2 => Role::Owner,
-        3 => Role::Operator,
-        value => return Err(DecodeError::Choice { field: "role", value }),
-    };
-    Ok(Right { role, buckets: reader.text()? })
-}
-
-fn write_rates(writer: &mut Writer, limits: &Limits) {
-    writer.bytes(&limits.operations.to_be_bytes());
-    writer.bytes(&limits.bytes.to_be_bytes());
-}
-
-fn write_limits(writer: &mut Writer, limits: &Limits) {
-    write_rates(writer, limits);
-    writer.bytes(&limits.stored_bytes.to_be_bytes());
-}
-
-fn read_rates(reader: &mut Reader<'_>) -> Result<Limits, DecodeError> {
-    Ok(Limits { operations: u32::from_be_bytes(reader.array()?), bytes: read_u64(reader)?, stored_bytes: 0 })
-}
-
-fn read_limits(reader: &mut Reader<'_>) -> Result<Limits, DecodeError> {
-    let rates = read_rates(reader)?;
-    Ok(Limits { stored_bytes: read_u64(reader)?, ..rates })
-}
-
-fn read_text(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
-    reader.text()
-}
-
-fn read_u64(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
-    reader.array().map(u64::from_be_bytes)
+fn limits_of((operations, bytes): Rates) -> Limits {
+    Limits { operations, bytes, stored_bytes: 0 }
 }

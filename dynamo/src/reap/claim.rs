@@ -10,7 +10,7 @@
 
 use alloc::vec::Vec;
 
-use crate::layout::codec::{Reader, Writer};
+use crate::codec::{Codec, structure, variants};
 
 /// The key that holds a bucket's claim.
 pub const CLAIM_KEY: &[u8] = b".quorate-claim";
@@ -37,16 +37,19 @@ pub struct Keyspace {
     pub prefix: Vec<u8>,
 }
 
-/// How a cache adapter encodes values. The numbers are stored.
+/// How a cache adapter encodes values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryFormat {
     /// `!` and a pickle, or a decimal integer.
-    Pickle = 0,
+    Pickle,
     /// `!` and the output of another serializer, or a decimal integer.
-    Serialized = 1,
+    Serialized,
     /// Keyv's text, which can be anything.
-    Text = 2,
+    Text,
 }
+
+structure!(Keyspace { format, prefix });
+variants!(EntryFormat { 0 Pickle, 1 Serialized, 2 Text });
 
 impl Claim {
     /// Merges the concurrent values of [`CLAIM_KEY`]. Sessions win, and what cannot be decoded is left out.
@@ -56,8 +59,8 @@ impl Claim {
             if value == SESSIONS {
                 return Self::Sessions;
             }
-            let mut reader = Reader(value.strip_prefix(CACHE).unwrap_or_default());
-            while let Some(keyspace) = Keyspace::read(&mut reader) {
+            let mut rest = value.strip_prefix(CACHE).unwrap_or_default();
+            while let Ok(keyspace) = Keyspace::read(&mut rest) {
                 claim.add(keyspace);
             }
         }
@@ -66,13 +69,9 @@ impl Claim {
 
     pub fn encode(&self) -> Vec<u8> {
         let Self::Cache(keyspaces) = self else { return SESSIONS.to_vec() };
-        let mut writer = Writer(CACHE.to_vec());
-        for Keyspace { format, prefix } in keyspaces {
-            writer.u8(*format as u8);
-            writer.count(prefix.len());
-            writer.bytes(prefix);
-        }
-        writer.0
+        let mut bytes = CACHE.to_vec();
+        keyspaces.iter().for_each(|keyspace| keyspace.write(&mut bytes));
+        bytes
     }
 
     /// Adds a cache to the claim of other caches.
@@ -115,13 +114,6 @@ impl Keyspace {
             EntryFormat::Text => is_keyv_json(value),
         };
         is_evident && self.holds(key, value, false) || is_entry_of_any_cache(key, value)
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let number = reader.u8().ok()?;
-        let formats = [EntryFormat::Pickle, EntryFormat::Serialized, EntryFormat::Text];
-        let (format, length) = (formats.into_iter().find(|it| *it as u8 == number)?, reader.count(1).ok()?);
-        Some(Self { format, prefix: reader.take(length).ok()?.to_vec() })
     }
 }
 

@@ -16,11 +16,9 @@ use alloc::{
 use super::notes::rescale;
 use crate::{
     bug::{self, Bug},
+    codec::{Buffer, Codec, Malformed, read, structure, write_all},
     custody::Custody,
-    layout::{
-        Layout, MemberState, NodeIndex,
-        codec::{DecodeError, Reader, Writer},
-    },
+    layout::{Layout, MemberState, NodeIndex},
     region_role::RegionRole,
     ring::Ring,
     settings::Settings,
@@ -65,10 +63,25 @@ pub(super) struct Clearance {
 /// Identifies the rules that confine records to custodians. `None` if there are none, so that audits need every node.
 pub fn custody_term(layout: &Layout, settings: &Settings, role: RegionRole) -> Option<u64> {
     let term = Custody::term(settings).filter(|_| Custody::of(settings).limits(layout))?;
-    let mut writer = Writer(layout.cluster.to_be_bytes().to_vec());
+    let bytes = &mut Vec::new();
     // A node that was cleared in a linked region has an import fence, which holds in later terms too.
-    writer.words(&[layout.generation, if role.is_linked { u64::MAX } else { role.term }, term]);
-    Some(xxhash_rust::xxh3::xxh3_64(&writer.0))
+    let role_term = if role.is_linked { u64::MAX } else { role.term };
+    write_all!(bytes, layout.cluster, layout.generation, role_term, term);
+    Some(xxhash_rust::xxh3::xxh3_64(bytes))
+}
+
+structure!(Clearances { term, epoch, number, exceptions });
+
+impl Codec for Clearance {
+    fn write(&self, bytes: &mut Buffer) {
+        write_all!(bytes, self.strays.is_some(), self.number, self.epoch);
+        self.strays.iter().for_each(|strays| strays.write(bytes));
+    }
+
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        let is_cleared = bool::read(bytes)?;
+        Ok(Self { number: read(bytes)?, epoch: read(bytes)?, strays: is_cleared.then(|| read(bytes)).transpose()? })
+    }
 }
 
 impl Clearances {
@@ -113,32 +126,12 @@ impl Clearances {
     }
 
     pub fn of(settings: &Settings) -> Option<Self> {
-        Self::decode(Reader(settings.get(SETTING)?)).ok()
+        Self::decode(settings.get(SETTING)?).ok()
     }
 
     /// Of two tables, that of the later audit stays.
     pub fn store(&self, settings: &mut Settings) {
-        let mut writer = Writer(Vec::new());
-        writer.words(&[self.term, self.epoch, self.number]);
-        writer.count(self.exceptions.len());
-        for (node, Clearance { number, epoch, strays }) in &self.exceptions {
-            writer.bytes(&node.0.to_be_bytes());
-            writer.tagged(strays.is_some().into(), &[*number, *epoch]);
-            strays.iter().for_each(|strays| writer.partitions(strays));
-        }
-        settings.set_versioned(SETTING, writer.0, self.number);
-    }
-
-    fn decode(mut reader: Reader<'_>) -> Result<Self, DecodeError> {
-        let (term, epoch, number) = (reader.word()?, reader.word()?, reader.word()?);
-        let mut exceptions = BTreeMap::new();
-        for _ in 0..reader.count(19)? {
-            let (node, is_cleared) = (NodeIndex(reader.u16()?), reader.flag()?);
-            let (number, epoch) = (reader.word()?, reader.word()?);
-            let strays = is_cleared.then(|| reader.partitions()).transpose()?;
-            exceptions.insert(node, Clearance { number, epoch, strays });
-        }
-        reader.whole(Self { term, epoch, number, exceptions })
+        settings.set_versioned(SETTING, self.encode(), self.number);
     }
 
     /// Whether a node may have records of a partition although none of the ring's layouts makes it a custodian.

@@ -3,21 +3,19 @@
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    string::String,
-    sync::Arc,
     vec::Vec,
 };
+
+use bytes::Bytes;
 
 use super::{
     Horizon, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Rules, Scope, Step, Tally, Ticket, notes::KEY_BITS,
 };
 use crate::{
+    codec::{Buffer, Codec, Malformed, converted, read, structure, variants, write_all},
     departures::Departures,
     ident::StoreKey,
-    layout::{
-        NodeIndex, PARTITION_BITS_MAX, View,
-        codec::{DecodeError, Reader, Writer},
-    },
+    layout::PARTITION_BITS_MAX,
 };
 
 /// The longest message: notes with full bitmaps, and a bitmap of all partitions of the largest ring.
@@ -26,311 +24,166 @@ pub const MESSAGE_BYTES_MAX: usize = 64 + ((2 << KEY_BITS) + (1 << PARTITION_BIT
 /// A word of a bitmap, with its index.
 const WORD_BYTES: usize = 4 + 8;
 
-/// The tag of a tally with pins or demotions.
-const COUNTED_EXTENDED: u8 = 8;
+structure!(Ticket { process, number });
+structure!(Mark { process, count });
+structure!(Rules { custody_term, has_ordered_notes });
+structure!(Horizon { expired, written });
+variants!(Scope { 0 All, 1 Bucket(name), 2 Key(store_key), 3 Pressure { caches, full } });
+converted!(Departures as Bytes, |it| Self::encode(it).into(), |bytes| Some(Self::decode(&bytes)));
 
-impl Request {
-    pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer(Vec::new());
+// Between regions, notes are sent as a whole reply.
+converted!(Notes as Bytes, |notes| Reply::Fenced(notes.clone()).encode().into(), |bytes| {
+    if let Ok(Reply::Fenced(notes)) = Reply::decode(&bytes) { Some(notes) } else { None }
+});
+
+impl Codec for Request {
+    fn write(&self, bytes: &mut Buffer) {
         match self {
-            Self::Clock => writer.u8(0),
+            Self::Clock => write_all!(bytes, 0u8),
             Self::Open { epoch, region_term, departures, rules } => {
-                writer.tagged(8, &[*region_term, *epoch]);
-                writer.tagged(rules.custody_term.is_some().into(), rules.custody_term.as_slice());
-                writer.u8(rules.has_ordered_notes.into());
-                let departures = departures.encode();
-                writer.count(departures.len());
-                writer.bytes(&departures);
+                write_all!(bytes, 8u8, region_term, epoch, rules, departures)
             }
-            Self::Start { ticket, step } => {
-                writer.tagged(2, &[ticket.process, ticket.number]);
-                writer.step(step);
-            }
-            Self::Hurry { full } => {
-                writer.u8(7);
-                writer.names(full);
-            }
-            Self::Poll { ticket } => writer.tagged(3, &[ticket.process, ticket.number]),
-            Self::Confirm { view, records } => {
-                writer.u8(4);
-                writer.records(view, records);
-            }
-            Self::Remove { view, clock, records } => {
-                writer.tagged(5, &[*clock]);
-                writer.records(view, records);
-            }
+            Self::Start { ticket, step } => write_all!(bytes, 2u8, ticket, step),
+            Self::Poll { ticket } => write_all!(bytes, 3u8, ticket),
+            Self::Confirm { view, records } => write_all!(bytes, 4u8, view, records),
+            Self::Remove { view, clock, records } => write_all!(bytes, 5u8, clock, view, records),
+            Self::Hurry { full } => write_all!(bytes, 7u8, full),
         }
-        writer.0
     }
 
-    /// Never panics: any input yields a request or an error.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader(bytes);
-        let request = match reader.u8()? {
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(match u8::read(bytes)? {
             0 => Self::Clock,
-            8 => {
-                let region_term = reader.word()?;
-                let epoch = reader.word()?;
-                let rules = reader.rules()?;
-                let length = reader.count(1)?;
-                Self::Open { epoch, region_term, departures: Arc::new(Departures::decode(reader.take(length)?)), rules }
-            }
-            2 => Self::Start { ticket: reader.ticket()?, step: reader.step()? },
-            3 => Self::Poll { ticket: reader.ticket()? },
-            4 => Self::Confirm { view: reader.view()?, records: reader.records()? },
-            5 => Self::Remove { clock: reader.word()?, view: reader.view()?, records: reader.records()? },
-            7 => Self::Hurry { full: reader.names()? },
-            value => return Err(DecodeError::Choice { field: "request", value }),
-        };
-        reader.whole(request)
-    }
-}
-
-impl Reply {
-    pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer(Vec::new());
-        match self {
-            Self::Clock(wall_ms) => writer.tagged(0, &[*wall_ms]),
-            Self::Opened { ticket, wall_ms, is_stable, mark } => {
-                writer.tagged(9, &[ticket.process, ticket.number, *wall_ms]);
-                writer.tagged((*is_stable).into(), &[*mark]);
-            }
-            Self::Working => writer.u8(2),
-            Self::Counted(Tally {
-                due,
-                due_bytes,
-                differing,
-                noted,
-                removed,
-                removed_bytes,
-                demoted,
-                moving,
-                has_more,
-                has_pins,
-            }) => {
-                let is_extended = *has_pins || *demoted > 0;
-                writer.tagged(
-                    if is_extended { COUNTED_EXTENDED } else { 3 },
-                    &[*due, *due_bytes, *differing, *noted, *removed, *removed_bytes, *moving],
-                );
-                writer.u8((*has_more).into());
-                if is_extended {
-                    writer.tagged((*has_pins).into(), &[*demoted]);
-                }
-            }
-            Self::Begun => writer.u8(4),
-            Self::Drained(mark) => writer.tagged(5, &[mark.process, mark.count]),
-            Self::Fenced(notes) => writer.notes(6, notes),
-            Self::Records(records) => {
-                writer.u8(7);
-                writer.count(records.len());
-                records.iter().for_each(|verdict| writer.u8((*verdict).into()));
-            }
-        }
-        writer.0
-    }
-
-    /// Total: any bytes give a reply or an error.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader(bytes);
-        let reply = match reader.u8()? {
-            0 => Self::Clock(reader.word()?),
-            9 => Self::Opened {
-                ticket: reader.ticket()?,
-                wall_ms: reader.word()?,
-                is_stable: reader.flag()?,
-                mark: reader.word()?,
+            8 => Self::Open {
+                region_term: read(bytes)?,
+                epoch: read(bytes)?,
+                rules: read(bytes)?,
+                departures: read(bytes)?,
             },
-            2 => Self::Working,
-            tag @ (3 | COUNTED_EXTENDED) => Self::Counted(Tally {
-                due: reader.word()?,
-                due_bytes: reader.word()?,
-                differing: reader.word()?,
-                noted: reader.word()?,
-                removed: reader.word()?,
-                removed_bytes: reader.word()?,
-                moving: reader.word()?,
-                has_more: reader.flag()?,
-                has_pins: tag == COUNTED_EXTENDED && reader.flag()?,
-                demoted: if tag == COUNTED_EXTENDED { reader.word()? } else { 0 },
-            }),
-            4 => Self::Begun,
-            5 => Self::Drained(reader.mark()?),
-            6 => Self::Fenced(reader.notes()?),
-            7 => Self::Records((0..reader.count(1)?).map(|_| reader.flag()).collect::<Result<_, _>>()?),
-            value => return Err(DecodeError::Choice { field: "reply", value }),
-        };
-        reader.whole(reply)
-    }
-}
-
-impl Writer {
-    pub(super) fn tagged(&mut self, tag: u8, words: &[u64]) {
-        self.u8(tag);
-        self.words(words);
-    }
-
-    pub(super) fn words(&mut self, words: &[u64]) {
-        words.iter().for_each(|word| self.bytes(&word.to_be_bytes()));
-    }
-
-    fn names(&mut self, names: &[String]) {
-        self.count(names.len());
-        names.iter().for_each(|name| self.text(name));
-    }
-
-    fn step(&mut self, step: &Step) {
-        match step {
-            Step::Sweep { scope, horizon, salt, blocked } => {
-                self.tagged(if blocked.is_empty() { 0 } else { 5 }, &[horizon.expired, horizon.written, *salt]);
-                if !blocked.is_empty() {
-                    self.partitions(blocked);
-                }
-                match scope {
-                    Scope::All => self.u8(0),
-                    Scope::Bucket(name) => {
-                        self.u8(1);
-                        self.text(name);
-                    }
-                    Scope::Pressure { caches, full } => {
-                        self.u8(3);
-                        self.names(caches);
-                        self.names(full);
-                    }
-                    Scope::Key(store_key) => {
-                        self.u8(2);
-                        self.bytes(&store_key.0);
-                    }
-                }
-            }
-            Step::Begin { salt } => self.tagged(1, &[*salt]),
-            Step::Release { notes } => self.notes(4, notes),
-            Step::DrainTo { number } => self.tagged(6, &[*number]),
-            Step::FenceExcept { absent } => {
-                self.u8(7);
-                self.count(absent.len());
-                for (node, number) in absent.iter() {
-                    self.bytes(&node.0.to_be_bytes());
-                    self.words(&[*number]);
-                }
-            }
-        }
-    }
-
-    fn records(&mut self, view: &View, records: &[(StoreKey, u128)]) {
-        self.bytes(&view.prefix.to_be_bytes());
-        self.tagged(view.bits, &[view.lo, view.hi]);
-        self.count(records.len());
-        for (store_key, digest) in records {
-            self.bytes(&store_key.0);
-            self.bytes(&digest.to_be_bytes());
-        }
-    }
-
-    fn notes(&mut self, tag: u8, notes: &Notes) {
-        self.tagged(tag, &[notes.salt]);
-        self.bitmap(&notes.words);
-        self.partitions(&notes.partitions);
-    }
-
-    pub(super) fn partitions(&mut self, partitions: &BTreeSet<u32>) {
-        let mut words = BTreeMap::<u32, u64>::new();
-        partitions.iter().for_each(|at| *words.entry(at / 64).or_default() |= 1 << (at % 64));
-        self.bitmap(&words);
-    }
-
-    fn bitmap(&mut self, words: &BTreeMap<u32, u64>) {
-        self.count(words.len());
-        for (at, word) in words {
-            self.bytes(&at.to_be_bytes());
-            self.words(&[*word]);
-        }
-    }
-}
-
-impl Reader<'_> {
-    pub(super) fn whole<T>(&self, value: T) -> Result<T, DecodeError> {
-        if self.0.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(self.0.len())) }
-    }
-
-    pub(super) fn word(&mut self) -> Result<u64, DecodeError> {
-        self.array().map(u64::from_be_bytes)
-    }
-
-    fn ticket(&mut self) -> Result<Ticket, DecodeError> {
-        Ok(Ticket { process: self.word()?, number: self.word()? })
-    }
-
-    fn rules(&mut self) -> Result<Rules, DecodeError> {
-        Ok(Rules { custody_term: self.flag()?.then(|| self.word()).transpose()?, has_ordered_notes: self.flag()? })
-    }
-
-    fn mark(&mut self) -> Result<Mark, DecodeError> {
-        Ok(Mark { process: self.word()?, count: self.word()? })
-    }
-
-    fn names(&mut self) -> Result<Vec<String>, DecodeError> {
-        (0..self.count(4)?).map(|_| self.text()).collect()
-    }
-
-    fn step(&mut self) -> Result<Step, DecodeError> {
-        Ok(match self.u8()? {
-            tag @ (0 | 5) => {
-                let (horizon, salt) = (Horizon { expired: self.word()?, written: self.word()? }, self.word()?);
-                let blocked = if tag == 5 { self.partitions()? } else { BTreeSet::new() };
-                let scope = match self.u8()? {
-                    0 => Scope::All,
-                    1 => Scope::Bucket(self.text()?),
-                    2 => Scope::Key(StoreKey(self.array()?)),
-                    3 => Scope::Pressure { caches: self.names()?, full: self.names()? },
-                    value => return Err(DecodeError::Choice { field: "scope", value }),
-                };
-                Step::Sweep { scope, horizon, salt, blocked }
-            }
-            1 => Step::Begin { salt: self.word()? },
-            4 => Step::Release { notes: Arc::new(self.notes()?) },
-            6 => Step::DrainTo { number: self.word()? },
-            7 => {
-                let absent = (0..self.count(10)?).map(|_| Ok((NodeIndex(self.u16()?), self.word()?)));
-                Step::FenceExcept { absent: Arc::new(absent.collect::<Result<_, DecodeError>>()?) }
-            }
-            value => return Err(DecodeError::Choice { field: "step", value }),
+            2 => Self::Start { ticket: read(bytes)?, step: read(bytes)? },
+            3 => Self::Poll { ticket: read(bytes)? },
+            4 => Self::Confirm { view: read(bytes)?, records: read_page(bytes)? },
+            5 => Self::Remove { clock: read(bytes)?, view: read(bytes)?, records: read_page(bytes)? },
+            7 => Self::Hurry { full: read(bytes)? },
+            value => return Err(Malformed::Choice { field: "request", value }),
         })
     }
+}
 
-    fn view(&mut self) -> Result<View, DecodeError> {
-        Ok(View { prefix: u32::from_be_bytes(self.array()?), bits: self.u8()?, lo: self.word()?, hi: self.word()? })
-    }
-
-    fn records(&mut self) -> Result<Vec<(StoreKey, u128)>, DecodeError> {
-        let count = self.count(48)?;
-        if count > PAGE_RECORDS_MAX {
-            return Err(DecodeError::Trailing((count - PAGE_RECORDS_MAX) * 48));
+impl Codec for Step {
+    fn write(&self, bytes: &mut Buffer) {
+        match self {
+            Self::Sweep { scope, horizon, salt, blocked } => match blocked.is_empty() {
+                true => write_all!(bytes, 0u8, horizon, salt, scope),
+                false => write_all!(bytes, 5u8, horizon, salt, blocked, scope),
+            },
+            Self::Begin { salt } => write_all!(bytes, 1u8, salt),
+            Self::Release { notes } => write_all!(bytes, 4u8, notes.salt, notes.words, notes.partitions),
+            Self::DrainTo { number } => write_all!(bytes, 6u8, number),
+            Self::FenceExcept { absent } => write_all!(bytes, 7u8, absent),
         }
-        (0..count).map(|_| Ok((StoreKey(self.array()?), u128::from_be_bytes(self.array()?)))).collect()
     }
 
-    fn notes(&mut self) -> Result<Notes, DecodeError> {
-        let (salt, words) = (self.word()?, self.bitmap(KEY_BITS + 1)?);
-        Ok(Notes { words, partitions: self.partitions()?, ..Notes::new(salt) })
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(match u8::read(bytes)? {
+            tag @ (0 | 5) => Self::Sweep {
+                horizon: read(bytes)?,
+                salt: read(bytes)?,
+                blocked: if tag == 5 { read(bytes)? } else { BTreeSet::new() },
+                scope: read(bytes)?,
+            },
+            1 => Self::Begin { salt: read(bytes)? },
+            4 => Self::Release { notes: read_notes(bytes)?.into() },
+            6 => Self::DrainTo { number: read(bytes)? },
+            7 => Self::FenceExcept { absent: read(bytes)? },
+            value => return Err(Malformed::Choice { field: "step", value }),
+        })
+    }
+}
+
+impl Codec for Reply {
+    fn write(&self, bytes: &mut Buffer) {
+        match self {
+            Self::Clock(wall_ms) => write_all!(bytes, 0u8, wall_ms),
+            Self::Opened { ticket, wall_ms, is_stable, mark } => {
+                write_all!(bytes, 9u8, ticket, wall_ms, is_stable, mark)
+            }
+            Self::Working => write_all!(bytes, 2u8),
+            Self::Counted(tally) => {
+                let is_extended = tally.has_pins || tally.demoted > 0;
+                bytes.push(if is_extended { 8 } else { 3 });
+                write_all!(bytes, tally.due, tally.due_bytes, tally.differing, tally.noted);
+                write_all!(bytes, tally.removed, tally.removed_bytes, tally.moving, tally.has_more);
+                if is_extended {
+                    write_all!(bytes, tally.has_pins, tally.demoted);
+                }
+            }
+            Self::Begun => write_all!(bytes, 4u8),
+            Self::Drained(mark) => write_all!(bytes, 5u8, mark),
+            Self::Fenced(notes) => write_all!(bytes, 6u8, notes.salt, notes.words, notes.partitions),
+            Self::Records(verdicts) => write_all!(bytes, 7u8, verdicts),
+        }
     }
 
-    pub(super) fn partitions(&mut self) -> Result<BTreeSet<u32>, DecodeError> {
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok(match u8::read(bytes)? {
+            0 => Self::Clock(read(bytes)?),
+            9 => Self::Opened {
+                ticket: read(bytes)?,
+                wall_ms: read(bytes)?,
+                is_stable: read(bytes)?,
+                mark: read(bytes)?,
+            },
+            2 => Self::Working,
+            tag @ (3 | 8) => Self::Counted(Tally {
+                due: read(bytes)?,
+                due_bytes: read(bytes)?,
+                differing: read(bytes)?,
+                noted: read(bytes)?,
+                removed: read(bytes)?,
+                removed_bytes: read(bytes)?,
+                moving: read(bytes)?,
+                has_more: read(bytes)?,
+                has_pins: tag == 8 && bool::read(bytes)?,
+                demoted: if tag == 8 { read(bytes)? } else { 0 },
+            }),
+            4 => Self::Begun,
+            5 => Self::Drained(read(bytes)?),
+            6 => Self::Fenced(read_notes(bytes)?),
+            7 => Self::Records(read(bytes)?),
+            value => return Err(Malformed::Choice { field: "reply", value }),
+        })
+    }
+}
+
+/// A set of partitions, as the words of a bitmap that are not zero.
+impl Codec for BTreeSet<u32> {
+    fn write(&self, bytes: &mut Buffer) {
+        let mut words = BTreeMap::<u32, u64>::new();
+        self.iter().for_each(|at| *words.entry(at / 64).or_default() |= 1 << (at % 64));
+        words.write(bytes);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
         let ones =
             |(at, word): (u32, u64)| (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| at * 64 + bit);
-        Ok(self.bitmap(PARTITION_BITS_MAX.into())?.into_iter().flat_map(ones).collect())
+        Ok(read_bitmap(bytes, PARTITION_BITS_MAX.into())?.into_iter().flat_map(ones).collect())
     }
+}
 
-    /// A bitmap of 2^`bits` bits.
-    fn bitmap(&mut self, bits: u32) -> Result<BTreeMap<u32, u64>, DecodeError> {
-        let mut words = BTreeMap::new();
-        for _ in 0..self.count(WORD_BYTES)? {
-            let at = u32::from_be_bytes(self.array()?);
-            if at >= (1 << bits) / 64 {
-                return Err(DecodeError::Choice { field: "bitmap index", value: at as u8 });
-            }
-            *words.entry(at).or_default() |= self.word()?;
-        }
-        Ok(words)
-    }
+fn read_page(bytes: &mut &[u8]) -> Result<Vec<(StoreKey, u128)>, Malformed> {
+    let records: Vec<_> = read(bytes)?;
+    if records.len() <= PAGE_RECORDS_MAX { Ok(records) } else { Err(Malformed::Invalid("number of records")) }
+}
+
+fn read_notes(bytes: &mut &[u8]) -> Result<Notes, Malformed> {
+    let salt = read(bytes)?;
+    Ok(Notes { words: read_bitmap(bytes, KEY_BITS + 1)?, partitions: read(bytes)?, ..Notes::new(salt) })
+}
+
+/// A bitmap of 2^`bits` bits.
+fn read_bitmap(bytes: &mut &[u8], bits: u32) -> Result<BTreeMap<u32, u64>, Malformed> {
+    let words = BTreeMap::<u32, u64>::read(bytes)?;
+    let fits = words.last_key_value().is_none_or(|(at, _)| *at < (1 << bits) / 64);
+    if fits { Ok(words) } else { Err(Malformed::Invalid("bitmap index")) }
 }

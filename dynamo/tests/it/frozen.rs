@@ -5,6 +5,7 @@ use std::{fmt::Debug, sync::Arc};
 use dynamo::{
     acceptor::{AcceptedLayout, Acceptor, Ballot},
     access::{AccessTable, Limits, Right, Role, Token, User},
+    codec::Codec,
     ident::{NodeId, StoreKey},
     layout::{BucketProperties, ConflictRule, Level, Member, MemberState, NodeIndex, View},
     reap::{Clearances, Horizon, Mark, Reply, Request, Rules, Scope, Step, Tally, Ticket},
@@ -43,11 +44,9 @@ fn key() -> StoreKey {
 #[test]
 fn requests_of_audits() {
     let open = |region_term, rules| Request::Open { epoch: 14, region_term, departures: Arc::default(), rules };
-    let rules = |custody_term| Some(Rules { custody_term, has_ordered_notes: true });
+    let rules = |custody_term| Rules { custody_term, has_ordered_notes: true };
     for (request, fields) in [
         (Request::Clock, "0"),
-        (open(0, None), "1 8:14 4:8 8:0"),
-        (open(3, None), "6 8:3 8:14 4:8 8:0"),
         (open(0, rules(None)), "8 8:0 8:14 0 1 4:8 8:0"),
         (open(3, rules(Some(21))), "8 8:3 8:14 1 8:21 1 4:8 8:0"),
         (Request::Poll { ticket: TICKET }, "3 8:1 8:2"),
@@ -75,8 +74,6 @@ fn steps_of_audits() {
         (sweep(Scope::Key(key()), &[]), "0 8:10 8:11 8:12 2 16:1 16:2"),
         (sweep(pressure, &[1, 2, 128]), "5 8:10 8:11 8:12 4:2 4:0 8:6 4:2 8:1 3 4:1 a 4:2 b c"),
         (Step::Begin { salt: 13 }, "1 8:13"),
-        (Step::Drain, "2"),
-        (Step::Fence { marks: Arc::new([(NodeId(7), Mark { process: 3, count: 4 })].into()) }, "3 4:1 16:7 8:3 8:4"),
         (Step::Release { notes: Arc::new(decoded) }, &format!("4 {notes}")),
         (Step::DrainTo { number: 18 }, "6 8:18"),
         (Step::FenceExcept { absent: Arc::new([(NodeIndex(19), 20)].into()) }, "7 4:1 2:19 8:20"),
@@ -100,8 +97,7 @@ fn replies_of_audits() {
     };
     for (reply, fields) in [
         (Reply::Clock(5), "0 8:5"),
-        (opened(None), "1 8:1 8:2 8:3 1"),
-        (opened(Some(4)), "9 8:1 8:2 8:3 1 8:4"),
+        (opened(4), "9 8:1 8:2 8:3 1 8:4"),
         (Reply::Working, "2"),
         (Reply::Counted(Tally { has_more: true, ..tally }), "3 8:1 8:2 8:3 8:4 8:5 8:6 8:7 1"),
         (Reply::Counted(Tally { has_pins: true, ..tally }), "8 8:1 8:2 8:3 8:4 8:5 8:6 8:7 0 1 8:0"),

@@ -7,6 +7,7 @@ use std::{
 };
 
 use dynamo::{
+    codec::Malformed,
     ident::NodeId,
     layout::{
         BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, SLOT_EMPTY,
@@ -102,7 +103,7 @@ fn the_check_knows_every_rule_about_slots() {
     let mut short = layout(5, 3, 4);
     short.slots.pop();
     assert_eq!(short.check(), Err(LayoutError::SlotCount { expected: 48, found: 47 }));
-    assert_eq!(Layout::decode(&short.encode()), Err(DecodeError::Truncated));
+    assert_eq!(Layout::decode(&short.encode()), Err(Malformed::Truncated.into()));
     assert_eq!(broken(|layout| layout.slots[5] = SLOT_EMPTY), LayoutError::Owners(1));
     assert_eq!(broken(|layout| layout.slots[5] = 5), LayoutError::UnknownOwner(1));
     assert_eq!(broken(|layout| layout.slots[6] = layout.slots[8]), LayoutError::OwnerTwice(2));
@@ -145,21 +146,21 @@ fn bytes_that_are_no_layout_say_what_is_wrong() {
     let bytes = layout(3, 3, 4).encode();
     assert_eq!(bytes[0], LAYOUT_FORMAT);
     for length in 0..bytes.len() {
-        assert_eq!(Layout::decode(&bytes[..length]), Err(DecodeError::Truncated));
+        assert_eq!(Layout::decode(&bytes[..length]), Err(Malformed::Truncated.into()));
     }
     let changed = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = bytes.clone();
         change(&mut bytes);
         Layout::decode(&bytes).expect_err("the bytes are wrong")
     };
-    assert_eq!(changed(&|bytes| bytes.push(0)), DecodeError::Trailing(1));
+    assert_eq!(changed(&|bytes| bytes.push(0)), Malformed::Trailing(1).into());
     assert_eq!(changed(&|bytes| bytes[0] = 3), DecodeError::Format(3));
     let find = |text: &[u8]| bytes.windows(text.len()).position(|window| window == text).expect("it is in there");
     let carts = find(b"carts");
-    assert_eq!(changed(&|bytes| bytes[carts] = b'x'), DecodeError::BucketOrder);
-    assert_eq!(changed(&|bytes| bytes[carts] = 0xff), DecodeError::Text);
-    assert_eq!(changed(&|bytes| bytes[carts + 5] = 9), DecodeError::Choice { field: "level", value: 9 });
-    assert_eq!(changed(&|bytes| bytes[carts - 4] = 0xff), DecodeError::Truncated);
+    assert_eq!(changed(&|bytes| bytes[carts] = b'x'), Malformed::Order.into());
+    assert_eq!(changed(&|bytes| bytes[carts] = 0xff), Malformed::Invalid("String").into());
+    assert_eq!(changed(&|bytes| bytes[carts + 5] = 9), Malformed::Choice { field: "Level", value: 9 }.into());
+    assert_eq!(changed(&|bytes| bytes[carts - 4] = 0xff), Malformed::Truncated.into());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! Their payloads use the encoding of [`dynamo::reap`].
 
 use dynamo::{
+    codec::Codec,
     operation::Failure,
     reap::{MESSAGE_BYTES_MAX, Reply, Request},
 };

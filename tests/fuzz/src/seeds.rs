@@ -9,6 +9,7 @@ use capnp::{
 use capnp_rpc::rpc_capnp::{call, message};
 use dynamo::{
     acceptor::{Acceptor, Ballot},
+    codec::Codec,
     hint::{HintKey, HintUsage},
     ident::{NodeId, OpId, StoreKey},
     layout::{Layout, Member, View, delta::Delta},

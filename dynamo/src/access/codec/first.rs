@@ -12,44 +12,44 @@
 //! removed   count u32, { hash 32 bytes }: tokens that no user has any more; left out in the earliest tables
 //! ```
 
-use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use super::{
-    super::{AccessTable, Account, Entry, Grant, Limits},
-    DecodeError, Reader, read_entries, read_rates, read_right, read_text, read_u64,
+    super::{AccessTable, Account, Entry, Grant, Right},
+    Rates, limits_of, read_rates,
 };
+use crate::codec::{Codec, Malformed, read, read_map, structure};
 
 pub(super) const FORMAT: u8 = 1;
 
-const RIGHT_BYTES_MIN: usize = 1 + 4;
-const HASH_BYTES: usize = 32;
-const TOKEN_BYTES: usize = HASH_BYTES + 8;
-
-pub(super) fn read(reader: &mut Reader<'_>) -> Result<AccessTable, DecodeError> {
-    let users = read_entries(reader, read_user)?;
-    let accounts = users.into_iter().map(|(name, Entry { timestamp, value })| {
-        let (limits, granted) = value.map_or((None, BTreeMap::new()), |(limits, granted)| (Some(limits), granted));
-        let grants =
-            granted.into_iter().map(|(grant, expires_ms)| (grant, Entry { timestamp, value: Some(expires_ms) }.into()));
-        (name, Account { since: timestamp, limits: Entry { timestamp, value: limits }, grants: grants.collect() })
-    });
-    let accounts = accounts.collect();
-    let buckets = read_entries(reader, read_rates)?;
-    let commits = read_entries(reader, read_text)?;
-    if !reader.0.is_empty() {
-        let removed = reader.count(HASH_BYTES)?;
-        reader.take(removed * HASH_BYTES)?;
-    }
-    Ok(AccessTable { accounts, buckets, commits, ..AccessTable::default() })
+#[derive(Default)]
+struct User {
+    rights: Vec<Right>,
+    tokens: Vec<([u8; 32], u64)>,
+    rates: Rates,
 }
 
-fn read_user(reader: &mut Reader<'_>) -> Result<(Limits, BTreeMap<Grant, u64>), DecodeError> {
-    let mut granted = BTreeMap::new();
-    for _ in 0..reader.count(RIGHT_BYTES_MIN)? {
-        granted.insert(Grant::Right(read_right(reader)?), 0);
+structure!(User { rights, tokens, rates });
+
+pub(super) fn read_table(bytes: &mut &[u8]) -> Result<AccessTable, Malformed> {
+    let table = AccessTable {
+        accounts: read_map(bytes, read_account)?,
+        buckets: read_map(bytes, read_rates)?,
+        commits: read(bytes)?,
+        ..AccessTable::default()
+    };
+    if !bytes.is_empty() {
+        let _removed: Vec<[u8; 32]> = read(bytes)?;
     }
-    for _ in 0..reader.count(TOKEN_BYTES)? {
-        granted.insert(Grant::Token(reader.array()?), read_u64(reader)?);
-    }
-    Ok((read_rates(reader)?, granted))
+    Ok(table)
+}
+
+fn read_account(bytes: &mut &[u8]) -> Result<Account, Malformed> {
+    let Entry { timestamp, value } = Entry::<User>::read(bytes)?;
+    let limits = Entry { timestamp, value: value.as_ref().map(|user| limits_of(user.rates)) };
+    let User { rights, tokens, .. } = value.unwrap_or_default();
+    let rights = rights.into_iter().map(|right| (Grant::Right(right), 0));
+    let granted = rights.chain(tokens.into_iter().map(|(hash, expires_ms)| (Grant::Token(hash), expires_ms)));
+    let grants = granted.map(|(grant, expires_ms)| (grant, Entry { timestamp, value: Some(expires_ms) }.into()));
+    Ok(Account { since: timestamp, limits, grants: grants.collect() })
 }

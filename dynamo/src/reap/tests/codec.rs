@@ -5,9 +5,10 @@ use core::fmt::Debug;
 
 use super::ring::key;
 use crate::{
+    codec::{Codec, Malformed},
     departures::{Departure, Departures},
     ident::NodeId,
-    layout::{NodeIndex, PARTITION_BITS_MAX, View, codec::DecodeError},
+    layout::{NodeIndex, PARTITION_BITS_MAX, View},
     reap::{
         Horizon, MESSAGE_BYTES_MAX, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Rules, Scope, Step, Tally, Ticket,
         notes::KEY_BITS,
@@ -25,7 +26,7 @@ fn notes() -> Notes {
     notes
 }
 
-fn check<T: Debug + PartialEq>(message: &T, mut bytes: Vec<u8>, decode: fn(&[u8]) -> Result<T, DecodeError>) {
+fn check<T: Debug + PartialEq>(message: &T, mut bytes: Vec<u8>, decode: fn(&[u8]) -> Result<T, Malformed>) {
     assert_eq!(&decode(&bytes).unwrap(), message);
     for length in 0..bytes.len() {
         assert!(decode(&bytes[..length]).is_err(), "{length} bytes of {message:?}");

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
+    codec::Codec,
     departures::Departures,
     hlc::clock_of,
     ident::{OpId, StoreKey},

@@ -173,7 +173,7 @@ impl RegionClient {
                 }
             };
             let bytes = reply.and_then(|reply| reply.get()?.get_response().map(Bytes::copy_from_slice));
-            Response::decode(&bytes.map_err(unanswered)?).ok_or_else(|| unanswered("the response is malformed"))
+            Response::decode(&bytes.map_err(unanswered)?).map_err(|_| unanswered("the response is malformed"))
         };
         exchange.await.inspect_err(|_| self.slots.borrow_mut().retain(|_, other| !Rc::ptr_eq(other, &slot)))
     }

@@ -46,7 +46,7 @@ impl Regions {
         let mut admitted = self.share.admit(1)?;
         admitted.grow(request.len());
         let message = "the request is malformed, or from a newer release; nothing was done";
-        let call = Call::decode(&request).ok_or_else(|| Failure::new(ErrorCode::Unsupported, message))?;
+        let call = Call::decode(&request).map_err(|_| Failure::new(ErrorCode::Unsupported, message))?;
         let arrived = WorkerHandle::new(&self.driver).backlog_start();
         self.driver.node.regions.ask(|answer| Message::Call(origin, Box::new(call), arrived, answer)).await
     }

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use dynamo::{
     acceptor::Acceptor,
+    codec::Codec,
     crdt::{State, codec::MAGIC, update::Update},
     hint::{HintKey, HintUsage},
     ident::{NodeId, StoreKey},

@@ -172,7 +172,7 @@ impl MultiRegionWorld {
 
     fn transmit<T: Codec + Debug + PartialEq>(&self, message: T) -> T {
         if self.chance(ENCODED) {
-            assert_eq!(T::decode(&message.encode().into()).as_ref(), Some(&message), "the codec changes a message");
+            assert_eq!(T::decode(&message.encode()).as_ref(), Ok(&message), "the codec changes a message");
         }
         message
     }

@@ -1,22 +1,23 @@
 //! Tests that operations forwarded between regions keep the exact encoding that earlier releases send and expect.
 
-use std::fmt::Debug;
+use alloc::{format, vec};
+use core::fmt::Debug;
 
 use bytes::Bytes;
-use dynamo::{
+
+use crate::{
+    codec::Codec,
     ident::OpId,
     layout::Level,
     operation::{Action, Basis, Consistency, Increment, ReadQuorum, Waiter, WriteQuorum},
 };
-
-use super::Codec;
 
 #[track_caller]
 fn assert_frozen<T: Codec + Debug + PartialEq>(value: T, hex: &str) {
     let hex = hex.replace(' ', "");
     let bytes: Bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
     assert_eq!(value.encode(), bytes, "{value:?}");
-    assert_eq!(T::decode(&bytes), Some(value));
+    assert_eq!(T::decode(&bytes), Ok(value));
 }
 
 #[test]
@@ -37,7 +38,7 @@ fn actions_keep_their_released_encoding() {
     let increment = Action::Increment { increment, op_id, seen_clock, ttl_ms };
     let (mut keyed_increment, mut keyed_update) = (increment.clone(), update(false));
     for action in [&mut keyed_increment, &mut keyed_update] {
-        action.set_idempotency_key(dynamo::ident::idempotency::IdempotencyKey([7; 16]));
+        action.set_idempotency_key(crate::ident::idempotency::IdempotencyKey([7; 16]));
     }
     for (action, value, basis) in [
         (
