@@ -8,6 +8,7 @@
 
 use std::{io, pin::pin, rc::Rc, time::Duration};
 
+use capnp::capability::Response;
 use control::ClusterState;
 use dynamo::{
     ident::NodeId,
@@ -27,7 +28,7 @@ use schema::{
 };
 use store::wall_clock;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wire::{ConnectionHandle, Limits, Resolver};
+use wire::{Budget, ConnectionHandle, Limits, Resolver, Socket};
 
 use super::{Connector, LinkOwner, fit_records, links::Capabilities, timeouts::answer_within};
 use crate::{
@@ -65,6 +66,9 @@ const EARLY_PINGS: u32 = 4;
 /// After that, the network path may be broken, and a new connection can take another one.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
+/// The memory budget for the replies to a node outside the ring: the chunks of one layout.
+const OUTSIDER_BUDGET_BYTES: usize = 16 << 20;
+
 /// Looks up a thread's open connection to a node.
 pub type FindConnection = Box<dyn Fn(NodeId) -> Option<Rc<PeerConnection>>>;
 
@@ -81,6 +85,15 @@ pub struct PeerConnection {
     pub software: String,
     /// How long the peer took to answer the introduction.
     pub(crate) round_trip: Duration,
+}
+
+/// A connection on which a node has accepted this one's introduction.
+pub struct Handshake {
+    pub hello: HelloReply,
+    pub node: node::Client,
+    pub connection: CloseOnDrop,
+    /// The reply with its capabilities.
+    pub response: Response<node::hello_results::Owned>,
 }
 
 /// Closes a connection when it is dropped. Otherwise the connection of an abandoned attempt would stay open, because the peer may have
@@ -257,15 +270,11 @@ async fn open_at(
     };
     let stream = connector.dial(address, TCP_TIMEOUT).await.map_err(refused)?;
     let reached = stream.peer_addr().map_err(refused)?;
-    let (client, connection) = start_rpc(connector, stream);
-    let mut request = client.hello_request();
-    introduction(connector, role, &member.name).encode(request.get().init_request());
-    let lost = |error: capnp::Error| ConnectError::Refused(error.to_string());
     let (sent, sent_tick) = (Instant::now(), wall_clock::tick());
-    let response = request.send().promise.await.map_err(lost)?;
+    let Handshake { hello, node, connection, response } =
+        hello_as_member(connector, stream, role, &member.name).await?;
     let round_trip = sent.elapsed();
-    let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
-    let hello = HelloReply::decode(reply).map_err(ConnectError::RejectedByPeer)?;
+    let reply = response.get()?.get_reply()?;
     if hello.cluster != known.layout().cluster || hello.node != member.id {
         return Err(ConnectError::PeerRejected(Failure::with_message(
             ErrorCode::WrongCluster,
@@ -292,10 +301,10 @@ async fn open_at(
         .note_program(hello.node, &hello.server, versions, hello.header.epoch)
         .map_err(ConnectError::PeerRejected)?;
     membership.peer_addresses.reached(hello.node, reached);
-    let capabilities = capabilities(&connection.0, reply, process).map_err(lost)?;
+    let capabilities = capabilities(&connection.0, reply, process)?;
     Ok(PeerConnection {
         connection,
-        node: client,
+        node,
         capabilities,
         admin: reply.get_admin(),
         regions: reply.get_regions(),
@@ -321,21 +330,35 @@ fn capabilities(
     Ok(Capabilities { process, kv_execute: Rc::new(kv_execute), peer_execute: Rc::new(peer_execute), peer })
 }
 
-pub fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, CloseOnDrop) {
+async fn say_hello(
+    stream: Socket,
+    limits: Limits,
+    budget: Budget,
+    own: HelloRequest,
+) -> Result<Handshake, ConnectError> {
+    let (node, connection): (node::Client, _) = wire::connect(stream, limits, budget);
+    let connection = CloseOnDrop(connection);
+    let mut request = node.hello_request();
+    own.encode(request.get().init_request());
+    let response = request.send().promise.await?;
+    let hello = HelloReply::decode(response.get()?.get_reply()?).map_err(ConnectError::RejectedByPeer)?;
+    Ok(Handshake { hello, node, connection, response })
+}
+
+/// Introduces this node to the member that it expects at the other end.
+pub async fn hello_as_member(
+    connector: &Connector,
+    stream: Socket,
+    role: Role,
+    expected: &str,
+) -> Result<Handshake, ConnectError> {
     let Connector { config, membership, budgets, .. } = connector;
     let limits = fit_records(Limits::client(config.value_bytes_max as usize), membership.record_bytes_max());
     let limits = Limits { frame_bytes_before_hello: limits.frame_bytes, ..limits };
-    let (client, connection) = wire::connect(stream, limits, budgets.replies.clone());
-    (client, CloseOnDrop(connection))
-}
-
-/// The introduction of this node to the member that it expects at the address.
-pub fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
-    let Connector { config, membership, .. } = connector;
     let (known, me, directory) = (membership.ring_snapshot(), membership.id, membership.directory);
     let cluster = known.layout().cluster;
     let proof = peer_proof(&membership.secrets.known().current, cluster, me, directory);
-    HelloRequest {
+    let own = HelloRequest {
         protocol_min: PROTOCOL_VERSION,
         protocol_max: PROTOCOL_VERSION,
         client: release::software(),
@@ -353,14 +376,20 @@ pub fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloR
             address: config.own_address(),
             versions: Some(membership.own_versions()),
         }),
-    }
+    };
+    say_hello(stream, limits, budgets.replies.clone(), own).await
 }
 
-/// The introduction of a node that has no data directory and no layout yet.
-pub fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId) -> HelloRequest {
+/// Introduces this node as one that has no data directory and no layout yet, which changes nothing in the other.
+pub async fn hello_as_outsider(
+    config: &Config,
+    stream: Socket,
+    secret: &Secret,
+    me: NodeId,
+) -> Result<Handshake, ConnectError> {
     let cluster = cluster_id(&config.cluster.name);
     let proof = peer_proof(secret, cluster, me, 0);
-    HelloRequest {
+    let own = HelloRequest {
         protocol_min: PROTOCOL_VERSION,
         protocol_max: PROTOCOL_VERSION,
         client: release::software(),
@@ -378,7 +407,8 @@ pub fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId) -> He
             address: String::new(),
             versions: Some(NodeVersions { supported: ClusterVersion::NEWEST, ..NodeVersions::UNSET }),
         }),
-    }
+    };
+    say_hello(stream, Limits::client(config.value_bytes_max as usize), Budget::new(OUTSIDER_BUDGET_BYTES), own).await
 }
 
 /// Monitors a connection until it has ended or no longer answers. Pings the peer on request and when the connection is idle, and starts the
@@ -458,6 +488,21 @@ async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConne
         // Either the connection has ended, which the caller notices; or another message arrived meanwhile.
         Some(Err(_)) => true,
         None => !driver.links(|links| links.breaker(to).is_quiet_since(began_tick)),
+    }
+}
+
+impl From<capnp::Error> for ConnectError {
+    fn from(error: capnp::Error) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::RejectedByPeer(failure) => failure,
+            error => Self::with_message(ErrorCode::Unavailable, error.explain().1),
+        }
     }
 }
 

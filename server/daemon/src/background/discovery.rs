@@ -4,16 +4,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use dynamo::{layout::MemberState, operation::Failure};
-use schema::{
-    convert::{HelloReply, Role},
-    node_capnp::node,
-};
+use schema::convert::{HelloReply, Role};
 use server::{
     config::Secret,
     membership::{PeerGauge, PeerHealth, founding::drawn_id},
     peer::{
         Connector,
-        connecting::{CloseOnDrop, open_to, outsider_introduction},
+        connecting::{ConnectError, hello_as_outsider, open_to},
     },
 };
 use tokio::time::{sleep, timeout};
@@ -27,9 +24,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeouts for the TCP connection, and for the whole probe, which allows for a peer that is short of CPU.
 const TCP_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The memory budget for a reply, which is short.
-const BUDGET_BYTES: usize = 1 << 20;
 
 /// How long a starting node waits for a peer to confirm its restart. It serves nothing meanwhile.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -89,7 +83,15 @@ pub(super) async fn probe(
     secret: &Secret,
 ) -> Option<Result<HelloReply, Failure>> {
     Resolver::global().prefetch([address]).await;
-    timeout(PROBE_TIMEOUT, handshake(connector, address, secret)).await.ok()?
+    let handshake = async {
+        let stream = connector.dial(address, TCP_TIMEOUT).await.ok()?;
+        match hello_as_outsider(&connector.config, stream, secret, drawn_id().ok()?).await {
+            Ok(handshake) => Some(Ok(handshake.hello)),
+            Err(ConnectError::RejectedByPeer(failure)) => Some(Err(failure)),
+            Err(_) => None,
+        }
+    };
+    timeout(PROBE_TIMEOUT, handshake).await.ok()?
 }
 
 /// Whether a peer confirms that no other process has continued from this stopped directory. The choice of that peer
@@ -110,16 +112,4 @@ pub(crate) async fn is_restart_confirmed(connector: &Connector) -> bool {
     Resolver::global().prefetch(&peer.addresses).await;
     let opened = timeout(CONFIRMATION_TIMEOUT, open_to(connector, peer, Role::PeerBulk)).await;
     matches!(opened, Ok(Ok(_))) && membership.known_peers.process_of(peer.id) == Some(process)
-}
-
-async fn handshake(connector: &Connector, address: &str, secret: &Secret) -> Option<Result<HelloReply, Failure>> {
-    let stream = connector.dial(address, TCP_TIMEOUT).await.ok()?;
-    let (client, connection): (node::Client, _) =
-        wire::connect(stream, wire::Limits::client(BUDGET_BYTES), wire::Budget::new(BUDGET_BYTES));
-    let _connection = CloseOnDrop(connection);
-    let hello = outsider_introduction(&connector.config, secret, drawn_id().ok()?);
-    let mut request = client.hello_request();
-    hello.encode(request.get().init_request());
-    let response = request.send().promise.await.ok()?;
-    Some(HelloReply::decode(response.get().ok()?.get_reply().ok()?))
 }

@@ -14,14 +14,13 @@ use dynamo::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
     convert::{HelloReply, LayoutPiece, LayoutRequest, RequestHeader},
-    node_capnp::node,
     peer_capnp::peer,
 };
 use server::{
     config::Config,
     membership::founding::drawn_id,
     peer::{
-        connecting::{CloseOnDrop, outsider_introduction},
+        connecting::{CloseOnDrop, Handshake, hello_as_outsider},
         dial,
     },
 };
@@ -47,9 +46,6 @@ const SLOWDOWN_MAX: u32 = 4;
 
 /// How long to wait for the other seeds after the first layout. Detecting two different rings is worth a second.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-/// The memory budget for the chunks of one layout.
-const BUDGET_BYTES: usize = 16 << 20;
 
 /// The largest accepted layout; see `membership/fetching.rs`.
 const LAYOUT_BYTES_MAX: u64 = 64 << 20;
@@ -225,14 +221,9 @@ pub(super) async fn greet(
     address: &str,
 ) -> Result<(HelloReply, peer::Client, CloseOnDrop), Failure> {
     let stream = dial(address, tls, config.tls.optional, ATTEMPT_TIMEOUT).await.map_err(unavailable)?;
-    let limits = wire::Limits::client(config.value_bytes_max as usize);
-    let (client, connection): (node::Client, _) = wire::connect(stream, limits, wire::Budget::new(BUDGET_BYTES));
-    let connection = CloseOnDrop(connection);
-    let mut request = client.hello_request();
-    outsider_introduction(config, &config.cluster.secret, me).encode(request.get().init_request());
-    let response = request.send().promise.await.map_err(unavailable)?;
-    let reply = response.get().and_then(|response| response.get_reply()).map_err(unavailable)?;
-    Ok((HelloReply::decode(reply)?, reply.get_peer().map_err(unavailable)?, connection))
+    let Handshake { hello, connection, response, .. } =
+        hello_as_outsider(config, stream, &config.cluster.secret, me).await?;
+    Ok((hello, response.get().and_then(|it| it.get_reply()?.get_peer()).map_err(unavailable)?, connection))
 }
 
 fn unavailable(error: impl ToString) -> Failure {

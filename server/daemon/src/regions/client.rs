@@ -28,7 +28,7 @@ use schema::{
 use server::{
     peer::{
         Connector,
-        connecting::{CloseOnDrop, introduction, open_to, start_rpc},
+        connecting::{CloseOnDrop, Handshake, hello_as_member, open_to},
     },
     process::clock::jitter,
 };
@@ -226,22 +226,13 @@ impl RegionClient {
     async fn open_gateway(&self, region: &Region, address: &str) -> Result<Connection, Failure> {
         let socket = self.connector.dial(address, Duration::MAX).await.map_err(unavailable)?;
         wire::limit_retransmission(&socket, RETRANSMISSION_MAX).map_err(unavailable)?;
-        let (node, connection) = start_rpc(&self.connector, socket);
-        let mut request = node.hello_request();
-        introduction(&self.connector, Role::Region, "").encode(request.get().init_request());
-        let response = request.send().promise.await.map_err(unavailable)?;
-        let reply = response.get().and_then(|response| response.get_reply()).map_err(unavailable)?;
-        let hello = HelloReply::decode(reply).map_err(|failure| match failure.code {
-            ErrorCode::InvalidRequest => {
-                Failure::new(ErrorCode::Unsupported, "the node's release does not support regions; upgrade it")
-            }
-            _ => failure,
-        })?;
+        let Handshake { hello, connection, response, .. } =
+            hello_as_member(&self.connector, socket, Role::Region, "").await?;
         if region.id != RegionId::default() && hello.cluster != region.ring.id {
             return Err(Failure::new(ErrorCode::WrongCluster, "the node belongs to a different ring"));
         }
         self.check_value_limit(region, &hello)?;
-        Ok((reply.get_regions().map_err(unavailable)?, connection))
+        Ok((response.get().and_then(|it| it.get_reply()?.get_regions()).map_err(unavailable)?, connection))
     }
 
     /// A ring with a lower limit may be unable to receive the other's records. Linked regions only get a warning,
