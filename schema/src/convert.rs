@@ -18,6 +18,7 @@ mod hello;
 mod json;
 mod layout;
 mod list;
+mod mapping;
 mod moves;
 mod operation;
 mod peer;
@@ -38,11 +39,9 @@ use dynamo::operation::{ErrorCode, Failure};
 pub use admin::{
     ABSENT_SETS_MAX, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HOT_KEYS_MAX,
     HintBacklog, HistoryEntry, HotKey, HotKeys, INSPECT_BYTES_MAX, InspectedRecord, Inspection, LoadRange,
-    NodeOverview, PlanNode, PlanReport, REAP_KEYS_MAX, Reap, ReapCheck, ReapManyRequest, RepairRun, RepairStatus,
-    RepairTask, SetBucket, StagedPlan, TRANSFERS_MAX, TokenEntry, TokenOnly, Transfer, Transfers, UserEntry, Users,
-    UsersRequest, decode_absent, decode_changes, decode_drained, decode_forget, decode_forgotten, decode_history,
-    decode_inspect, decode_reap, decode_reapable, decode_reaped, encode_absent, encode_changes, encode_drained,
-    encode_forgotten, encode_history, encode_inspect, encode_reap, encode_reapable, encode_reaped,
+    NodeOverview, OverviewRequest, PlanNode, PlanReport, REAP_KEYS_MAX, ReapCheck, ReapManyRequest, RepairRun,
+    RepairStatus, RepairTask, SetBucket, StageRequest, StagedPlan, TRANSFERS_MAX, TokenEntry, Transfer, Transfers,
+    UserEntry, Users, UsersRequest,
 };
 pub use ballot::{BALLOT_LAYOUT_BYTES_MAX, BallotRequest, decode_ballot_answer, encode_ballot_answer};
 pub use changes::{
@@ -58,6 +57,7 @@ pub use layout::{
     LAYOUT_PIECE_BYTES, LayoutPiece, LayoutRequest, STAGED_BYTES_MAX, StageReply, decode_stage, encode_stage,
 };
 pub use list::{decode_list_query, decode_owner_list, encode_list_query, encode_owner_list};
+pub use mapping::{LIST_MAX, Mapped, read_reply, read_request, write_reply, write_request};
 pub use moves::{
     MOVE_BYTES_MAX, MOVE_QUESTIONS_MAX, decode_move_answers, decode_move_questions, encode_move_answers,
     encode_move_questions, move_answer_bytes,
@@ -71,22 +71,21 @@ pub use peer::{
 };
 pub use reap::{decode_audit_reply, decode_audit_request, encode_audit_reply, encode_audit_request};
 pub use records::{
-    ExportPage, ExportRequest, ExportedRecord, RECORDS_MAX, RecordId, decode_import, decode_imported,
-    decode_store_keys, encode_import, encode_imported, encode_store_keys,
+    ExportPage, ExportRequest, ExportedRecord, ImportRequest, RECORDS_MAX, RecordId, decode_store_keys,
+    encode_store_keys,
 };
 pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply, found_bytes, refusal};
 pub use ring::{PartialLayout, decode_delta, encode_delta, encode_ring, read_delta, write_delta};
 pub use status::{
     COUNTER_CLUSTER, Counter, PeerCount, PeerStatus, SCAN_LIMIT_MAX, Scan, ScanKey, ScanPage, Status, Warning,
-    decode_scan, decode_scan_page, decode_status, decode_warnings, encode_scan, encode_scan_page, encode_status,
-    encode_warnings,
+    decode_scan, decode_scan_page, encode_scan, encode_scan_page,
 };
 pub use trace::TraceContext;
 pub use tree::{
     TREE_KEYS_MAX, TREE_QUESTIONS_MAX, decode_tree_answers, decode_tree_questions, encode_tree_answers,
     encode_tree_questions, tree_answer_keys,
 };
-pub use upgrade::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest, decode_finalized, encode_finalized};
+pub use upgrade::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest};
 
 /// Maximum number of operations per batch. Beyond a thousand, a larger batch adds latency without lowering the cost per
 /// operation.

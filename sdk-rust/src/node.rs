@@ -16,8 +16,8 @@ use dynamo::{
 use schema::bucket_options::{OptionsReply, OptionsRequest};
 use schema::convert::{
     self, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HistoryEntry, HotKeys,
-    JsonMethod, ReapCheck, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Status, Transfers, Users,
-    UsersRequest,
+    ImportRequest, JsonMethod, OverviewRequest, ReapCheck, ReapManyRequest, RepairRun, RepairStatus, SetBucket,
+    StageRequest, StagedPlan, Status, Transfers, Users, UsersRequest,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -79,12 +79,13 @@ impl Client {
     }
 }
 
-/// Calls a method of the node's administrative interface: writes the header and, if given, the rest of the request, and
-/// decodes the reply. A macro, because the generated types of requests and replies have no trait in common.
+/// Calls a method of the node's administrative interface: writes the header and the request, and reads the reply. A
+/// macro, because the generated types of requests and replies have no trait in common.
 macro_rules! admin_call {
-    ($node:ident, $method:ident => $decode:expr) => {
-        admin_call!($node, $method => $decode, |_wire| ())
-    };
+    ($node:ident, $method:ident, $request:expr) => {{
+        let request = $request;
+        admin_call!($node, $method => convert::read_reply, |wire| convert::write_request(&request, wire))
+    }};
     ($node:ident, $method:ident => $decode:expr, |$wire:ident| $write:expr) => {{
         let (id, budget) = ($node.id().await?, $node.timeout);
         let call = move |driver: Rc<Driver>| async move {
@@ -118,41 +119,24 @@ impl Node {
 
     /// Returns the node's self-reported status.
     pub async fn status(&self) -> Result<Status, Error> {
-        Ok(self.status_with_warnings().await?.0)
-    }
-
-    /// For `quorate status`; not a stable API.
-    #[doc(hidden)]
-    pub async fn status_with_warnings(&self) -> Result<(Status, Vec<convert::Warning>), Error> {
         let (id, budget) = (self.id().await?, self.timeout);
         self.client.shared().on_thread(0, move |driver| driver.status(id, budget)).await?
     }
 
     /// Returns the status of the node's repairs.
     pub async fn repair_status(&self) -> Result<RepairStatus, Error> {
-        admin_call!(self, repair_status_request => RepairStatus::decode)
+        admin_call!(self, repair_status_request, ())
     }
 
     /// Starts repairs on the node and returns their status without waiting for them to finish.
     pub async fn repair(&self, run: RepairRun) -> Result<RepairStatus, Error> {
-        admin_call!(self, repair_run_request => RepairStatus::decode, |wire| run.encode(wire))
-    }
-
-    /// Like [`Node::repair`], but discards unreadable records: each is replaced with the other owners' copy, or
-    /// removed.
-    ///
-    /// Acknowledged writes may be lost. Use this only for records that remain unreadable while every owner is up.
-    pub async fn repair_accepting_loss(&self, run: RepairRun) -> Result<RepairStatus, Error> {
-        admin_call!(self, repair_run_request => RepairStatus::decode, |wire| run.encode_accepting_loss(wire))
+        admin_call!(self, repair_run_request, run)
     }
 
     /// Returns the node's records for a key.
     pub async fn inspect(&self, bucket: &str, key: impl IntoBytes) -> Result<Inspection, Error> {
         let address = Address::new(Bytes::copy_from_slice(bucket.as_bytes()), key.into_bytes());
-        let question = address.clone();
-        let answer = admin_call!(self, inspect_request => convert::Inspection::decode, |wire| {
-            convert::encode_inspect(wire, &question)
-        })?;
+        let answer: convert::Inspection = admin_call!(self, inspect_request, address.clone())?;
         let hint = |(target, held)| Hint { target, held: Held::of(&address, held) };
         Ok(Inspection {
             is_owner: answer.is_owner,
@@ -162,87 +146,64 @@ impl Node {
         })
     }
 
-    /// Permanently removes its record of a key if the record has this checksum and no live version. Returns whether it
-    /// did.
-    ///
-    /// Nodes reap automatically, so this is only needed in a cluster whose upgrade is not finalized. It bypasses the
-    /// audit: the caller must check that all owners have the same record, that no node has a hint for the key, and
-    /// that no operation on it is in flight.
-    pub async fn reap(&self, bucket: &str, key: impl IntoBytes, digest: u128) -> Result<bool, Error> {
-        let address = Address::new(Bytes::copy_from_slice(bucket.as_bytes()), key.into_bytes());
-        let reap = convert::Reap { address, digest };
-        admin_call!(self, reap_request => convert::decode_reaped, |wire| convert::encode_reap(wire, &reap))
-    }
-
-    /// The batch form of [`Node::inspect`] and [`Node::reap`], for up to 4,096 keys of a bucket. Returns each record's
-    /// checksum and whether it may be removed or, with `is_removal`, removes those that have the given checksums. It
-    /// does not report what prevents a removal.
-    pub async fn reap_many(
-        &self,
-        bucket: &str,
-        keys: Vec<(Bytes, u128)>,
-        is_removal: bool,
-    ) -> Result<Vec<ReapCheck>, Error> {
-        let (bucket, count) = (Bytes::copy_from_slice(bucket.as_bytes()), keys.len());
-        let reap = |(key, digest)| convert::Reap { address: Address::new(bucket.clone(), key), digest };
-        let many = ReapManyRequest { keys: keys.into_iter().map(reap).collect(), is_removal };
-        admin_call!(self, reap_many_request => |reply| convert::decode_reapable(reply, count), |wire| many.encode(wire))
+    /// The batch form of [`Node::inspect`], for up to 4,096 keys of a bucket. Returns each record's checksum and whether
+    /// it may be removed. It does not report what prevents a removal.
+    pub async fn check_reapable(&self, bucket: &str, keys: &[Bytes]) -> Result<Vec<ReapCheck>, Error> {
+        let bucket = Bytes::copy_from_slice(bucket.as_bytes());
+        let addresses = keys.iter().map(|key| Address::new(bucket.clone(), key.clone())).collect();
+        let checks: Vec<_> = admin_call!(self, reap_many_request, ReapManyRequest { addresses })?;
+        if checks.len() != keys.len() {
+            return Err(Error::internal(format!(
+                "the node reported on {} keys instead of {}",
+                checks.len(),
+                keys.len()
+            )));
+        }
+        Ok(checks)
     }
 
     /// Stages ring changes on all reachable nodes and returns the plan for everything staged. No data moves until
     /// [`Node::commit`].
     pub async fn stage(&self, changes: Vec<Change>) -> Result<StagedPlan, Error> {
-        admin_call!(self, stage_request => StagedPlan::decode, |wire| {
-            let length = u32::try_from(changes.len()).unwrap_or(u32::MAX);
-            convert::encode_changes(wire.init_changes(length), &changes)
-        })
+        admin_call!(self, stage_request, StageRequest { changes })
     }
 
     /// Returns the cluster's staged changes and their plan.
     pub async fn plan(&self) -> Result<StagedPlan, Error> {
-        admin_call!(self, plan_request => StagedPlan::decode)
+        admin_call!(self, plan_request, ())
     }
 
     /// Discards all staged changes.
     pub async fn clear(&self) -> Result<StagedPlan, Error> {
-        admin_call!(self, clear_request => StagedPlan::decode)
+        admin_call!(self, clear_request, ())
     }
 
     /// Stages changes that revert the newest layout to its predecessor, and returns their plan. If given, `epoch` must
     /// be that of the newest layout.
     pub async fn abort(&self, epoch: Option<u64>) -> Result<StagedPlan, Error> {
-        admin_call!(self, abort_request => StagedPlan::decode, |wire| wire.set_epoch(epoch.unwrap_or(0)))
+        admin_call!(self, abort_request, epoch.unwrap_or(0))
     }
 
     /// Commits a plan, either exactly as planned or not at all. This is idempotent: committing the same plan again
     /// returns the earlier result.
     pub async fn commit(&self, commit: CommitRequest) -> Result<CommitResult, Error> {
-        admin_call!(self, commit_request => CommitResult::decode, |wire| commit.encode(wire))
-    }
-
-    /// Like [`Self::commit`], after a majority of the acceptors was destroyed. If they still run, this splits the ring.
-    #[doc(hidden)]
-    pub async fn commit_without_acceptors(&self, commit: CommitRequest) -> Result<CommitResult, Error> {
-        admin_call!(self, commit_request => CommitResult::decode, |wire| {
-            wire.set_without_acceptors(true);
-            commit.encode(wire)
-        })
+        admin_call!(self, commit_request, commit)
     }
 
     /// Commits new properties for one bucket, unless others are staged for it.
     /// Users who own the bucket may also call this.
     pub async fn set_bucket(&self, change: SetBucket) -> Result<CommitResult, Error> {
-        admin_call!(self, set_bucket_request => CommitResult::decode, |wire| change.encode(wire))
+        admin_call!(self, set_bucket_request, change)
     }
 
     /// Returns the committed layouts that the node retains, oldest first.
     pub async fn history(&self) -> Result<Vec<HistoryEntry>, Error> {
-        admin_call!(self, history_request => convert::decode_history)
+        admin_call!(self, history_request, ())
     }
 
     /// Returns the partition transfers to and from the node.
     pub async fn transfers(&self) -> Result<Transfers, Error> {
-        admin_call!(self, transfers_request => Transfers::decode)
+        admin_call!(self, transfers_request, ())
     }
 
     /// Drains the node: it rejects new operations, so clients switch to other nodes immediately, but it keeps serving
@@ -250,78 +211,62 @@ impl Node {
     ///
     /// Returns the number of operations still in flight. At 0, the process can be stopped without failing any request.
     pub async fn drain(&self) -> Result<u64, Error> {
-        admin_call!(self, drain_request => convert::decode_drained, |wire| wire.set_undo(false))
+        admin_call!(self, drain_request, false)
     }
 
     /// Makes the node accept operations again after [`Node::drain`].
     pub async fn undrain(&self) -> Result<u64, Error> {
-        admin_call!(self, drain_request => convert::decode_drained, |wire| wire.set_undo(true))
+        admin_call!(self, drain_request, true)
     }
 
     /// Applies the requested change, if any, and returns the cluster's users, their permissions and the bucket limits.
     /// A change takes effect on this node immediately and on the others shortly afterward.
     pub async fn users(&self, request: UsersRequest) -> Result<Users, Error> {
-        admin_call!(self, users_request => Users::decode, |wire| request.encode(wire))
-    }
-
-    /// Sets whether a user must present a token or may also authenticate with a client certificate. Returns all
-    /// token-only users.
-    pub async fn set_token_only(&self, user: &str, is_token_only: bool) -> Result<Vec<String>, Error> {
-        let change = convert::TokenOnly { user: user.to_owned(), is_token_only };
-        admin_call!(self, users_request => convert::TokenOnly::decode_names, |wire| change.encode(wire))
-    }
-
-    /// Returns the users who must present a token. The list is empty unless the caller is an operator.
-    pub async fn token_only_users(&self) -> Result<Vec<String>, Error> {
-        admin_call!(self, users_request => convert::TokenOnly::decode_names, |wire| wire.set_list(()))
+        admin_call!(self, users_request, request)
     }
 
     /// Closes the connections named in the request, if any, and returns the clients connected to the node.
     pub async fn clients(&self, request: ClientsRequest) -> Result<Vec<ConnectedClient>, Error> {
-        admin_call!(self, clients_request => ConnectedClient::decode_all, |wire| request.encode(wire))
+        admin_call!(self, clients_request, request)
     }
 
     /// Returns the keys and buckets with the most client operations on this node since the last call with `begins` set.
     /// The node counts only for one minute after each call.
     pub async fn hot_keys(&self, begins: bool) -> Result<HotKeys, Error> {
-        admin_call!(self, hot_keys_request => HotKeys::decode, |wire| wire.set_begin(begins))
+        admin_call!(self, hot_keys_request, begins)
     }
 
     /// Returns the state of the cluster, which this node collects from all others. If they all respond, the result also
     /// reports, for each set of nodes in `absent`, how many owners the partitions would have left without those nodes.
     pub async fn overview(&self, absent: Vec<Vec<NodeId>>) -> Result<ClusterOverview, Error> {
-        admin_call!(self, overview_request => ClusterOverview::decode, |wire| convert::encode_absent(wire, &absent))
+        admin_call!(self, overview_request, OverviewRequest { absent })
     }
 
     /// Makes this node reject all further data from a replaced node that is offline, so that the replaced node cannot
     /// bring back reaped tombstones. Must be called on every node; `quorate reap` does so.
     pub async fn forget(&self, node: NodeId) -> Result<(), Error> {
-        admin_call!(self, forget_request => convert::decode_forgotten, |wire| wire.set_node(&node.0.to_be_bytes()))
+        admin_call!(self, forget_request, node)
     }
 
     /// Finalizes a rolling upgrade and returns the cluster version. Afterward, no node can be downgraded to the
     /// previous release. Every member must be reachable and run the new release. Idempotent.
     pub async fn finalize_upgrade(&self) -> Result<ClusterVersion, Error> {
-        admin_call!(self, finalize_upgrade_request => convert::decode_finalized)
+        admin_call!(self, finalize_upgrade_request, ())
     }
 
     /// Returns a page of the node's records. For `quorate backup`.
     #[doc(hidden)]
     pub async fn export_records(&self, request: convert::ExportRequest) -> Result<convert::ExportPage, Error> {
-        admin_call!(self, export_records_request => convert::ExportPage::decode, |wire| request.encode(wire))
+        admin_call!(self, export_records_request, request)
     }
 
     /// Merges records into the node's replicas during a restore. For `quorate backup`.
     #[doc(hidden)]
     pub async fn import_records(&self, epoch: u64, records: Vec<Bytes>) -> Result<(), Error> {
-        admin_call!(self, import_records_request => convert::decode_imported, |wire| {
-            convert::encode_import(wire, epoch, &records)
-        })
+        admin_call!(self, import_records_request, ImportRequest { epoch, records })
     }
 
-    /// Calls an administrative method whose request and reply are JSON. For the `quorate` command.
-    #[doc(hidden)]
-    pub async fn call_json(&self, method: JsonMethod, json: Vec<u8>) -> Result<Vec<u8>, Error> {
+    async fn call_json(&self, method: JsonMethod, json: Vec<u8>) -> Result<Vec<u8>, Error> {
         macro_rules! call {
             ($method:ident) => {
                 admin_call!(self, $method => convert::decode_json_reply, |wire| wire.set_json(&json))
@@ -337,10 +282,12 @@ impl Node {
             JsonMethod::Autopilot => call!(autopilot_request),
             JsonMethod::Load => call!(load_request),
             JsonMethod::Regions => call!(regions_request),
+            JsonMethod::BucketOptions => call!(bucket_options_request),
+            JsonMethod::Diagnose => call!(diagnose_request),
         }
     }
 
-    /// Like `call_json`, but serializes the request and deserializes the reply. An older node fails with `unsupported`.
+    /// Calls an administrative method whose request and reply are JSON. An older node fails with `unsupported`.
     #[doc(hidden)]
     pub async fn call_serialized<Reply: DeserializeOwned>(
         &self,
@@ -352,25 +299,8 @@ impl Node {
         serde_json::from_slice(&reply).map_err(malformed)
     }
 
-    /// Returns one of the node's diagnostic reports. For `quorate top`, `slow`, `clients` and `disk`.
-    #[doc(hidden)]
-    pub async fn diagnose<Reply: DeserializeOwned>(&self, request: &impl Serialize) -> Result<Reply, Error> {
-        let malformed = |error: serde_json::Error| Error::internal(format!("diagnose: malformed JSON ({error})"));
-        let reply = self.call_diagnose(serde_json::to_vec(request).map_err(malformed)?).await?;
-        serde_json::from_slice(&reply).map_err(malformed)
-    }
-
-    async fn call_diagnose(&self, json: Vec<u8>) -> Result<Vec<u8>, Error> {
-        admin_call!(self, diagnose_request => convert::decode_json_reply, |wire| wire.set_json(&json))
-    }
-
-    /// It has no [`JsonMethod`], because that enum is released and exhaustive.
     pub(crate) async fn bucket_options(&self, request: &OptionsRequest) -> Result<OptionsReply, Error> {
-        let malformed = |error: serde_json::Error| Error::internal(format!("bucket options: malformed JSON ({error})"));
-        let json = serde_json::to_vec(request).map_err(malformed)?;
-        let reply =
-            admin_call!(self, bucket_options_request => convert::decode_json_reply, |wire| wire.set_json(&json));
-        serde_json::from_slice(&reply?).map_err(malformed)
+        self.call_serialized(JsonMethod::BucketOptions, request).await
     }
 
     pub(crate) async fn id(&self) -> Result<NodeId, Error> {

@@ -26,7 +26,7 @@ use dynamo::{
     ring::topology,
 };
 use reports::autopilot::refused;
-use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
+use schema::convert::{TokenEntry, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -199,8 +199,10 @@ impl Access {
             UsersRequest::Bucket { bucket, limits } => {
                 self.change(|table| table.limit_bucket(bucket, limits, wall_ms(), self.me).map_err(refused))?;
             }
+            UsersRequest::TokenOnly { user, is_token_only } => self.set_token_only(&user, is_token_only)?,
         }
         let snapshot = self.snapshot();
+        let token_only = snapshot.table.users().filter(|(_, user)| user.is_token_only);
         let token = |token: &dynamo::access::Token| TokenEntry { name: token.name(), expires_ms: token.expires_ms };
         Ok(Users {
             users: (snapshot.table.users())
@@ -212,28 +214,20 @@ impl Access {
                 })
                 .collect(),
             buckets: snapshot.table.limited_buckets().map(|(name, limits)| (name.to_owned(), limits)).collect(),
+            token_only: token_only.map(|(name, _)| name.to_owned()).collect(),
         })
     }
 
     /// Sets whether a user must present a token. Blocks until that is durable.
-    pub fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
-        if change.is_token_only && change.user == ANONYMOUS {
+    fn set_token_only(&self, user: &str, is_token_only: bool) -> Result<(), Failure> {
+        if is_token_only && user == ANONYMOUS {
             let message = "`anonymous` represents clients without a token, so it can't require one; nothing was done";
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         self.change(|table| {
             table.track_causality(wall_ms(), self.me);
-            table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
+            table.set_token_only(user, is_token_only, wall_ms(), self.me).map_err(refused)
         })
-    }
-
-    /// The users who must show a token, if the caller is an operator or another node.
-    pub fn token_only_users(&self, caller: Option<&Caller>) -> Vec<String> {
-        if caller.is_some_and(|caller| !caller.may(Role::Operator, "*")) {
-            return Vec::new();
-        }
-        let snapshot = self.snapshot();
-        snapshot.table.users().filter(|(_, user)| user.is_token_only).map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Adds the users and limits of a backup. Blocks until that is durable.
@@ -325,6 +319,7 @@ pub fn hide_from(caller: &Caller, table: &mut Users) {
     if caller.may(Role::Operator, "*") {
         return;
     }
+    table.token_only.clear();
     table.buckets.retain(|(bucket, _)| caller.may(Role::Owner, bucket));
     for user in table.users.iter_mut().filter(|user| user.name != caller.user()) {
         user.rights.retain(|right| caller.may(Role::Owner, &right.buckets));

@@ -31,16 +31,8 @@ use crate::{
 
 const LOG: &str = "server::membership::committing";
 
+/// With `without_acceptors`, the operator asserts that the acceptors which do not respond are destroyed.
 pub async fn commit(host: &impl Host, commit: CommitRequest) -> Result<CommitResult, Failure> {
-    commit_or_recover(host, commit, false).await
-}
-
-/// With `is_recovery`, the operator asserts that the acceptors which do not respond are destroyed.
-pub async fn commit_or_recover(
-    host: &impl Host,
-    commit: CommitRequest,
-    is_recovery: bool,
-) -> Result<CommitResult, Failure> {
     let survey = collect_reports(host).await?;
     catch_up(host, survey.epoch()).await;
     let ring = host.ring();
@@ -76,7 +68,7 @@ pub async fn commit_or_recover(
     }
     let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
     let has_majority = 2 * acceptors.filter(|member| survey.has_answered(member.id)).count() > layout.electors.len();
-    let decided = match is_recovery && !has_majority {
+    let decided = match commit.without_acceptors && !has_majority {
         true => decide_alone(host, &survey, &layout, &plan.layout).await?,
         false => decide(host, layout, &plan.layout).await?,
     };

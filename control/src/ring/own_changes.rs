@@ -27,7 +27,7 @@ pub async fn commit_alone(host: &impl Host) -> bool {
     let Ok(staging) = plan::staging(host).await else { return false };
     let is_all = matches!(&*staging.staged, [Change::Addresses { node: moved, .. }] if *moved == host.id());
     let Some(plan) = staging.plan.filter(|_| is_all) else { return false };
-    let commit = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false };
+    let commit = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false, without_acceptors: false };
     match commit::commit(host, commit).await {
         Ok(decision) => !decision.is_conflict,
         Err(failure) => {

@@ -22,6 +22,8 @@ pub enum JsonMethod {
     Autopilot,
     Load,
     Regions,
+    BucketOptions,
+    Diagnose,
 }
 
 pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use dynamo::{ident::StoreKey, operation::Failure};
 
 use super::{
-    ReplyHeader, bounded_data, decode_fixed, decode_optional_failure, encode_failure, invalid, list_length, malformed,
+    bounded_data, decode_fixed, invalid, list_length, malformed,
+    mapping::{AtMost, map_fields, map_with},
 };
-use crate::admin_capnp::{export_reply, export_request, import_reply, import_request};
+use crate::admin_capnp::{export_reply, export_request};
 
 /// Maximum number of records in an import, in an export page, or in a request's `known` list: a few pages of a scan.
 pub const RECORDS_MAX: usize = 4096;
@@ -48,6 +49,18 @@ pub struct ExportedRecord {
     pub bytes: Option<Bytes>,
 }
 
+/// Records for a node to merge into its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportRequest {
+    /// As in [`ExportRequest`].
+    pub epoch: u64,
+    pub records: Vec<Bytes>,
+}
+
+map_with! { ExportRequest: export_request::Owned, Self::decode, Self::encode }
+map_with! { ExportPage: export_reply::Owned, Self::decode, Self::encode }
+map_fields! { ImportRequest: epoch, records = AtMost("records", RECORDS_MAX) }
+
 impl RecordId {
     /// The id of a valid record.
     pub fn of(key: &StoreKey, record: &[u8]) -> Self {
@@ -81,7 +94,7 @@ impl ExportRequest {
         ExportedRecord { key, id, is_accepted, bytes: self.known.binary_search(&id).is_err().then_some(record) }
     }
 
-    pub fn encode(&self, mut wire: export_request::Builder<'_>) {
+    fn encode(&self, mut wire: export_request::Builder<'_>) {
         wire.set_epoch(self.epoch);
         wire.set_after(&self.after.0);
         wire.set_last(&self.last.0);
@@ -90,7 +103,7 @@ impl ExportRequest {
         wire.set_known(&RecordId::encode_all(&self.known));
     }
 
-    pub fn decode(wire: export_request::Reader<'_>) -> Result<Self, Failure> {
+    fn decode(wire: export_request::Reader<'_>) -> Result<Self, Failure> {
         if !wire.get_with_guards() {
             return Err(invalid("withGuards", "this backup command is too old to read the records; upgrade it"));
         }
@@ -108,16 +121,11 @@ impl ExportRequest {
 }
 
 impl ExportPage {
-    pub fn encode(result: &Result<Self, Failure>, header: &ReplyHeader, mut wire: export_reply::Builder<'_>) {
-        header.encode(wire.reborrow().init_header());
-        let page = match result {
-            Ok(page) => page,
-            Err(failure) => return encode_failure(wire.init_error(), failure),
-        };
-        wire.set_last(&page.last.0);
-        wire.set_floor_clock(page.floor_clock);
-        let mut list = wire.init_records(list_length(page.records.len()));
-        for (at, record) in (0..).zip(&page.records) {
+    fn encode(&self, mut wire: export_reply::Builder<'_>) {
+        wire.set_last(&self.last.0);
+        wire.set_floor_clock(self.floor_clock);
+        let mut list = wire.init_records(list_length(self.records.len()));
+        for (at, record) in (0..).zip(&self.records) {
             let mut entry = list.reborrow().get(at);
             entry.set_store_key(&record.key.0);
             entry.set_digest(record.id.0 as u64);
@@ -126,8 +134,7 @@ impl ExportPage {
         }
     }
 
-    pub fn decode(wire: export_reply::Reader<'_>) -> Result<Self, Failure> {
-        decode_optional_failure(wire.has_error(), wire.get_error())?;
+    fn decode(wire: export_reply::Reader<'_>) -> Result<Self, Failure> {
         let list = wire.get_records().map_err(|error| malformed("records", error))?;
         let mut records = Vec::with_capacity(checked_count(list.len())?);
         for entry in list {
@@ -151,30 +158,6 @@ pub fn encode_store_keys(keys: &[StoreKey]) -> Vec<u8> {
 pub fn decode_store_keys(bytes: &[u8]) -> Option<Vec<StoreKey>> {
     let (keys, rest) = bytes.as_chunks();
     rest.is_empty().then(|| keys.iter().copied().map(StoreKey).collect())
-}
-
-pub fn encode_import(mut wire: import_request::Builder<'_>, epoch: u64, records: &[Bytes]) {
-    wire.set_epoch(epoch);
-    let mut list = wire.init_records(list_length(records.len()));
-    (0..).zip(records).for_each(|(at, record)| list.set(at, record));
-}
-
-/// The caller's epoch and the records.
-pub fn decode_import(wire: import_request::Reader<'_>) -> Result<(u64, Vec<Bytes>), Failure> {
-    let list = wire.get_records().map_err(|error| malformed("records", error))?;
-    checked_count(list.len())?;
-    Ok((wire.get_epoch(), list.iter().map(record).collect::<Result<_, _>>()?))
-}
-
-pub fn encode_imported(result: &Result<(), Failure>, header: &ReplyHeader, mut wire: import_reply::Builder<'_>) {
-    header.encode(wire.reborrow().init_header());
-    if let Err(failure) = result {
-        encode_failure(wire.init_error(), failure);
-    }
-}
-
-pub fn decode_imported(wire: import_reply::Reader<'_>) -> Result<(), Failure> {
-    decode_optional_failure(wire.has_error(), wire.get_error())
 }
 
 fn checked_count(count: u32) -> Result<usize, Failure> {

@@ -8,7 +8,7 @@ use dynamo::{
 };
 
 use super::{ReplyHeader, RequestHeader, bounded_data, decode_optional_failure, encode_failure, invalid, malformed};
-use crate::{admin_capnp::finalize_reply, common_capnp::node_versions, node_capnp, peer_capnp as wire};
+use crate::{common_capnp::node_versions, node_capnp, peer_capnp as wire};
 
 /// Maximum size of the table of cluster settings. Every exchange sends the whole table.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
@@ -78,25 +78,6 @@ impl From<node_capnp::FinalizeStep> for FinalizeStep {
             node_capnp::FinalizeStep::Raise => Self::Raise,
         }
     }
-}
-
-/// Writes the cluster version after a finalization, with the header.
-pub fn encode_finalized(
-    result: &Result<ClusterVersion, Failure>,
-    header: &ReplyHeader,
-    mut wire: finalize_reply::Builder<'_>,
-) {
-    header.encode(wire.reborrow().init_header());
-    match result {
-        Ok(version) => wire.set_version(version.0),
-        Err(failure) => encode_failure(wire.init_error(), failure),
-    }
-}
-
-/// Reads the cluster version after a finalization.
-pub fn decode_finalized(wire: finalize_reply::Reader<'_>) -> Result<ClusterVersion, Failure> {
-    decode_optional_failure(wire.has_error(), wire.get_error())?;
-    Ok(ClusterVersion(wire.get_version()))
 }
 
 pub(super) fn encode_versions(mut wire: node_versions::Builder<'_>, versions: NodeVersions) {

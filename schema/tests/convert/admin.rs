@@ -6,6 +6,7 @@ use capnp::{
     serialize,
 };
 use dynamo::{
+    access::{Limits, PER_USER_MAX, Right, Role, Token, UserChange},
     departures::{Departure, Departures},
     ident::NodeId,
     layout::{BucketProperties, ConflictRule, Level, Member, MemberState, NodeIndex},
@@ -16,16 +17,20 @@ use dynamo::{
 use proptest::{collection::vec, option, prelude::*};
 use schema::{
     admin_capnp::{
-        commit_reply, commit_request, drain_reply, history_reply, inspect_reply, inspect_request, overview_reply,
-        overview_request, plan_reply, reap_many_reply, reap_many_request, reap_reply, reap_request, repair_run_request,
-        repair_status_reply, stage_request, transfers_reply,
+        clients_reply, clients_request, commit_reply, commit_request, drain_reply, history_reply, hot_keys_reply,
+        inspect_reply, inspect_request, overview_reply, overview_request, plan_reply, reap_many_reply,
+        reap_many_request, repair_run_request, repair_status_reply, stage_request, transfers_reply, users_reply,
+        users_request,
     },
     convert::{
-        self, ABSENT_SETS_MAX, ClusterOverview, CommitRequest, CommitResult, HintBacklog, HistoryEntry,
-        INSPECT_BYTES_MAX, InspectedRecord, Inspection, LoadRange, NodeOverview, PlanNode, PlanReport, Reap, ReapCheck,
-        ReapManyRequest, RepairRun, RepairStatus, RepairTask, ReplyHeader, RequestHeader, StageReply, StagedPlan,
-        TRANSFERS_MAX, Transfer, Transfers,
+        self, ABSENT_SETS_MAX, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Counter,
+        HintBacklog, HistoryEntry, HotKey, HotKeys, INSPECT_BYTES_MAX, InspectedRecord, Inspection, LoadRange,
+        NodeOverview, OverviewRequest, PeerCount, PeerStatus, PlanNode, PlanReport, ReapCheck, ReapManyRequest,
+        RepairRun, RepairStatus, RepairTask, ReplyHeader, RequestHeader, StageReply, StageRequest, StagedPlan, Status,
+        TRANSFERS_MAX, TokenEntry, Transfer, Transfers, UserEntry, Users, UsersRequest, Warning, read_reply,
+        read_request, write_reply, write_request,
     },
+    kv_capnp::{WarningCode, status_reply},
     peer_capnp::{staged_changes_reply, staged_changes_request},
 };
 
@@ -38,6 +43,25 @@ macro_rules! crossed {
         $write;
         $read(written.into_reader())
     }};
+}
+
+macro_rules! assert_request_survives {
+    ($message:ident, $request:expr) => {{
+        let request = $request;
+        assert_eq!(crossed!($message, |wire| write_request(&request, wire), read_request), Ok(request));
+    }};
+}
+
+/// A failure in place of the reply must survive too.
+macro_rules! assert_reply_survives {
+    ($message:ident, $reply:expr) => {
+        for reply in [Ok($reply), Err(Failure::new(ErrorCode::Unsupported, "this node keeps no hints"))] {
+            assert_eq!(
+                crossed!($message, |wire| write_reply(&reply, &ReplyHeader::default(), wire), read_reply),
+                reply
+            );
+        }
+    };
 }
 
 fn task() -> impl Strategy<Value = RepairTask> {
@@ -261,93 +285,54 @@ proptest! {
         unreadable in any::<u64>(),
         throttle in 0.02f32..=1.0,
     ) {
-        let status = RepairStatus { tasks, hints, unreadable, throttle };
-        let read = crossed!(
-            repair_status_reply,
-            |wire| status.encode(&ReplyHeader::default(), wire),
-            RepairStatus::decode
-        );
-        prop_assert_eq!(read, Ok(status));
+        assert_reply_survives!(repair_status_reply, RepairStatus { tasks, hints, unreadable, throttle });
     }
 
     #[test]
-    fn runs_survive_the_wire((exchange, hints, scrub) in any::<(bool, bool, bool)>()) {
-        let run = RepairRun { exchange, hints, scrub };
-        prop_assert_eq!(crossed!(repair_run_request, |wire| run.encode(wire), RepairRun::decode), run);
+    fn runs_survive_the_wire((exchange, hints, scrub, accept_loss) in any::<(bool, bool, bool, bool)>()) {
+        assert_request_survives!(repair_run_request, RepairRun { exchange, hints, scrub, accept_loss });
     }
 
     #[test]
-    fn questions_for_keys_survive_the_wire(address in address(), digest in any::<u128>()) {
-        let read = crossed!(inspect_request, |wire| convert::encode_inspect(wire, &address), convert::decode_inspect);
-        prop_assert_eq!(read, Ok(address.clone()));
-        let reap = Reap { address, digest };
-        let read = crossed!(reap_request, |wire| convert::encode_reap(wire, &reap), convert::decode_reap);
-        prop_assert_eq!(read, Ok(reap.clone()));
-        let many = ReapManyRequest { keys: vec![reap; 3], is_removal: digest % 2 == 0 };
-        let read = crossed!(reap_many_request, |wire| many.encode(wire), ReapManyRequest::decode);
-        prop_assert_eq!(read, Ok(many));
+    fn questions_for_keys_survive_the_wire(address in address()) {
+        assert_request_survives!(inspect_request, address.clone());
+        assert_request_survives!(reap_many_request, ReapManyRequest { addresses: vec![address; 3] });
     }
 
     #[test]
     fn inspections_survive_the_wire(inspection in inspection()) {
-        let read =
-            crossed!(inspect_reply, |wire| inspection.encode(&ReplyHeader::default(), wire), Inspection::decode);
-        prop_assert_eq!(read, Ok(inspection));
+        assert_reply_survives!(inspect_reply, inspection);
+        assert_reply_survives!(reap_many_reply, vec![ReapCheck { is_clear: true, digest: Some(7) }, ReapCheck::default()]);
     }
 
     #[test]
     fn changes_survive_the_wire(changes in vec(change(), 0..9)) {
-        let mut message = Builder::new_default();
-        let request: stage_request::Builder<'_> = message.init_root();
-        let mut list = request.init_changes(changes.len() as u32);
-        convert::encode_changes(list.reborrow(), &changes);
-        prop_assert_eq!(convert::decode_changes(list.into_reader()), Ok(changes));
+        assert_request_survives!(stage_request, StageRequest { changes });
     }
 
     #[test]
     fn what_is_staged_and_what_it_would_do_survive_the_wire(staging in staging()) {
-        let read = crossed!(plan_reply, |wire| staging.encode(&ReplyHeader::default(), wire), StagedPlan::decode);
-        prop_assert_eq!(read, Ok(staging));
+        assert_reply_survives!(plan_reply, staging);
     }
 
     #[test]
     fn commits_and_decisions_survive_the_wire(
-        (epoch, plan, accept_loss, is_conflict) in any::<(u64, [u8; 16], bool, bool)>(),
+        (epoch, plan, accept_loss, without_acceptors, is_conflict) in any::<(u64, [u8; 16], bool, bool, bool)>(),
         changes in vec("[a-z ]{0,30}", 0..4),
     ) {
-        let commit = CommitRequest { epoch, plan, accept_loss };
-        let read = crossed!(commit_request, |wire| commit.encode(wire), CommitRequest::decode);
-        prop_assert_eq!(read, Ok(commit));
-        let decision = Ok(CommitResult { epoch, hash: plan, is_conflict, changes });
-        let read = crossed!(
-            commit_reply,
-            |wire| CommitResult::encode(&decision, &ReplyHeader::default(), wire),
-            CommitResult::decode
-        );
-        prop_assert_eq!(read, decision);
+        assert_request_survives!(commit_request, CommitRequest { epoch, plan, accept_loss, without_acceptors });
+        assert_reply_survives!(commit_reply, CommitResult { epoch, hash: plan, is_conflict, changes });
     }
 
     #[test]
     fn histories_survive_the_wire(entries in vec(entry(), 0..6)) {
-        let history = Ok(entries);
-        let read = crossed!(
-            history_reply,
-            |wire| convert::encode_history(&history, &ReplyHeader::default(), wire),
-            convert::decode_history
-        );
-        prop_assert_eq!(read, history);
+        assert_reply_survives!(history_reply, entries);
     }
 
     #[test]
     fn transfers_survive_the_wire(transfers in transfers(), in_flight in any::<u64>()) {
-        let read = crossed!(transfers_reply, |wire| transfers.encode(&ReplyHeader::default(), wire), Transfers::decode);
-        prop_assert_eq!(read, Ok(transfers));
-        let read = crossed!(
-            drain_reply,
-            |wire| convert::encode_drained(&Ok(in_flight), &ReplyHeader::default(), wire),
-            convert::decode_drained
-        );
-        prop_assert_eq!(read, Ok(in_flight));
+        assert_reply_survives!(transfers_reply, transfers);
+        assert_reply_survives!(drain_reply, in_flight);
     }
 
     #[test]
@@ -361,15 +346,13 @@ proptest! {
     ) {
         let header = ReplyHeader::default();
         let status = RepairStatus { tasks: vec![task], ..RepairStatus::default() };
-        damaged(&damage, |message| inspection.encode(&header, message.init_root()));
-        damaged(&damage, |message| status.encode(&header, message.init_root()));
-        damaged(&damage, |message| staging.encode(&header, message.init_root()));
-        damaged(&damage, |message| transfers.encode(&header, message.init_root()));
-        damaged(&damage, |message| convert::encode_history(&Ok(vec![entry]), &header, message.init_root()));
-        damaged(&damage, |message| {
-            let request: stage_request::Builder<'_> = message.init_root();
-            convert::encode_changes(request.init_changes(staging.staged.len() as u32), &staging.staged);
-        });
+        damaged(&damage, |message| write_reply(&Ok(inspection), &header, message.init_root::<inspect_reply::Builder<'_>>()));
+        damaged(&damage, |message| write_reply(&Ok(status), &header, message.init_root::<repair_status_reply::Builder<'_>>()));
+        damaged(&damage, |message| write_reply(&Ok(staging.clone()), &header, message.init_root::<plan_reply::Builder<'_>>()));
+        damaged(&damage, |message| write_reply(&Ok(transfers), &header, message.init_root::<transfers_reply::Builder<'_>>()));
+        damaged(&damage, |message| write_reply(&Ok(vec![entry]), &header, message.init_root::<history_reply::Builder<'_>>()));
+        let request = StageRequest { changes: staging.staged };
+        damaged(&damage, |message| write_request(&request, message.init_root::<stage_request::Builder<'_>>()));
     }
 }
 
@@ -384,75 +367,104 @@ fn damaged(damage: &[(prop::sample::Index, u8)], write: impl FnOnce(&mut Builder
         words[at] = *byte;
     }
     let Ok(message) = serialize::read_message(&mut &words[..], ReaderOptions::new()) else { return };
-    if let Ok(Ok(changes)) = message.get_root::<stage_request::Reader<'_>>().map(|request| request.get_changes()) {
-        let _ = convert::decode_changes(changes);
+    macro_rules! read {
+        ($wire:ident, $read:expr) => {
+            message.get_root::<$wire::Reader<'_>>().map($read)
+        };
     }
-    let _ = message.get_root().map(StagedPlan::decode);
-    let _ = message.get_root().map(CommitRequest::decode);
-    let _ = message.get_root().map(CommitResult::decode);
-    let _ = message.get_root().map(convert::decode_history);
-    let _ = message.get_root().map(convert::decode_drained);
-    if let Ok(Ok(read)) = message.get_root().map(Transfers::decode) {
+    let _ = read!(stage_request, read_request::<StageRequest>);
+    let _ = read!(plan_reply, read_reply::<StagedPlan>);
+    let _ = read!(commit_request, read_request::<CommitRequest>);
+    let _ = read!(commit_reply, read_reply::<CommitResult>);
+    let _ = read!(history_reply, read_reply::<Vec<HistoryEntry>>);
+    let _ = read!(drain_reply, read_reply::<u64>);
+    let _ = read!(users_request, read_request::<UsersRequest>);
+    let _ = read!(users_reply, read_reply::<Users>);
+    if let Ok(Ok(read)) = read!(transfers_reply, read_reply::<Transfers>) {
         assert!(read.transfers.len() <= TRANSFERS_MAX && (0.0..=1.0).contains(&read.throttle));
     }
-    if let Ok(Ok(read)) = message.get_root().map(Inspection::decode) {
+    if let Ok(Ok(read)) = read!(inspect_reply, read_reply::<Inspection>) {
         assert!(read.record_bytes() <= INSPECT_BYTES_MAX);
     }
-    if let Ok(Ok(read)) = message.get_root().map(RepairStatus::decode) {
+    if let Ok(Ok(read)) = read!(repair_status_reply, read_reply::<RepairStatus>) {
         assert!((0.0..=1.0).contains(&read.throttle));
     }
 }
 
 #[test]
-fn answers_that_failed_are_failures() {
-    let header = ReplyHeader::default();
-    let failure = Failure::new(ErrorCode::Unsupported, "this node keeps no hints");
-    let read = [
-        crossed!(inspect_reply, |wire| Inspection::encode_failure(&header, &failure, wire), Inspection::decode).err(),
-        crossed!(
-            repair_status_reply,
-            |wire| RepairStatus::encode_failure(&header, &failure, wire),
-            RepairStatus::decode
-        )
-        .err(),
-        crossed!(plan_reply, |wire| StagedPlan::encode_failure(&header, &failure, wire), StagedPlan::decode).err(),
-        crossed!(transfers_reply, |wire| Transfers::encode_failure(&header, &failure, wire), Transfers::decode).err(),
-        crossed!(commit_reply, |wire| CommitResult::encode(&Err(failure.clone()), &header, wire), CommitResult::decode)
-            .err(),
-        crossed!(
-            overview_reply,
-            |wire| ClusterOverview::encode(&Err(failure.clone()), &header, wire),
-            ClusterOverview::decode
-        )
-        .err(),
-        crossed!(
-            history_reply,
-            |wire| convert::encode_history(&Err(failure.clone()), &header, wire),
-            convert::decode_history
-        )
-        .err(),
-        crossed!(
-            drain_reply,
-            |wire| convert::encode_drained(&Err(failure.clone()), &header, wire),
-            convert::decode_drained
-        )
-        .err(),
-    ];
-    assert!(read.iter().all(|read| read.as_ref() == Some(&failure)), "{read:?}");
-    for reaped in [Ok(true), Ok(false), Err(failure)] {
-        let read = crossed!(reap_reply, |wire| convert::encode_reaped(&header, &reaped, wire), convert::decode_reaped);
-        assert_eq!(read, reaped);
+fn users_and_their_changes_survive_the_wire() {
+    let limits = Limits { operations: 1, bytes: 2, stored_bytes: 3 };
+    let rights = [Role::Read, Role::Write, Role::Owner, Role::Operator].map(|role| Right { role, buckets: "*".into() });
+    let change = UserChange {
+        name: "ann".into(),
+        is_removal: true,
+        grant: rights[..3].into(),
+        revoke: rights[3..].into(),
+        add_token: Some(Token { hash: [7; 32], expires_ms: 4 }),
+        remove_tokens: vec!["0badf00d".into()],
+        limits: Some(limits),
+    };
+    for request in [
+        UsersRequest::List,
+        UsersRequest::User(change),
+        UsersRequest::User(UserChange::default()),
+        UsersRequest::Bucket { bucket: "carts".into(), limits },
+        UsersRequest::TokenOnly { user: "ann".into(), is_token_only: true },
+        UsersRequest::TokenOnly { user: "ann".into(), is_token_only: false },
+    ] {
+        assert_request_survives!(users_request, request);
     }
+    let tokens = vec![TokenEntry { name: "0badf00d".into(), expires_ms: 4 }];
+    let users = vec![UserEntry { name: "ann".into(), rights: rights.into(), tokens, limits }];
+    let buckets = vec![("carts".into(), limits)];
+    assert_reply_survives!(users_reply, Users { users, buckets, token_only: vec!["ann".into()] });
 }
 
 #[test]
-fn an_answer_for_other_keys_is_refused() {
-    let results = vec![ReapCheck { is_clear: true, digest: Some(7) }, ReapCheck::default()];
-    let mut message = Builder::new_default();
-    let mut wire: reap_many_reply::Builder<'_> = message.init_root();
-    convert::encode_reapable(&ReplyHeader::default(), &Ok(results.clone()), wire.reborrow());
-    assert_eq!(convert::decode_reapable(wire.reborrow_as_reader(), 2), Ok(results));
-    assert!(convert::decode_reapable(wire.into_reader(), 3).is_err());
+fn names_in_a_request_must_be_valid_and_few_while_a_reply_is_only_displayed() {
+    let invalid = capnp::text::Reader::from(&b"\xff"[..]);
+    let request = crossed!(clients_request, |wire| { wire }.set_end_user(invalid), read_request::<ClientsRequest>);
+    assert_eq!(request.unwrap_err().code, ErrorCode::InvalidRequest);
+    let reply = crossed!(plan_reply, |wire| { wire }.set_problem(invalid), read_reply::<StagedPlan>);
+    assert_eq!(reply.unwrap().problem, "\u{fffd}");
+    let many = PER_USER_MAX as u32 + 1;
+    let request =
+        crossed!(users_request, |wire| wire.init_user().init_remove_tokens(many), read_request::<UsersRequest>);
+    assert_eq!(request.unwrap_err().code, ErrorCode::TooLarge);
+}
+
+#[test]
+fn clients_hot_keys_and_statuses_survive_the_wire() {
+    assert_request_survives!(clients_request, ClientsRequest { end_user: "ann".into(), end_address: "::1".into() });
+    assert_reply_survives!(clients_reply, vec![ConnectedClient { seconds: 1, is_ended: true, ..Default::default() }]);
+    let hot = HotKey { bucket: "carts".into(), key: "k".into(), reads: 1, writes: 2 };
+    assert_reply_survives!(
+        hot_keys_reply,
+        HotKeys { milliseconds: 3, keys: vec![hot], buckets: vec![HotKey::default()] }
+    );
+    let peer = PeerStatus {
+        node: NodeIndex(1),
+        state: "up".into(),
+        round_trip_micros: 2,
+        gossip: "alive".into(),
+        hints: 3,
+        hint_bytes: 4,
+    };
+    let status = Status {
+        peers: vec![peer],
+        coded_warnings: vec![Warning { code: WarningCode::SlowDisk, node: "n1".into(), text: "slow".into() }],
+        omitted_peers: vec![PeerCount { state: "down".into(), gossip: String::new(), count: 40 }],
+        omitted_down_partners: vec![NodeIndex(7)],
+        counters: vec![Counter { name: "gets".into(), value: 1, help: String::new() }],
+        ..Status::default()
+    };
+    assert_reply_survives!(status_reply, status);
+}
+
+#[test]
+fn only_audits_remove_keys() {
+    let read = crossed!(reap_many_request, |wire| { wire }.set_remove(true), read_request::<ReapManyRequest>);
+    assert!(read.unwrap_err().message.contains("quorate reap"));
 }
 
 #[test]
@@ -462,7 +474,7 @@ fn keys_and_buckets_of_questions_are_checked() {
         let mut wire: inspect_request::Builder<'_> = message.init_root();
         wire.set_bucket(bucket);
         wire.set_key(key);
-        convert::decode_inspect(wire.into_reader())
+        read_request::<Address>(wire.into_reader())
     };
     assert_eq!(ask("", b"k").unwrap(), ask("default", b"k").unwrap(), "no bucket is the default one");
     for (bucket, key, code) in [
@@ -477,7 +489,7 @@ fn keys_and_buckets_of_questions_are_checked() {
 
 #[test]
 fn more_hints_than_a_key_can_have_and_records_beyond_a_frame_are_refused() {
-    let read = crossed!(inspect_reply, |wire| wire.init_hints(65), Inspection::decode);
+    let read = crossed!(inspect_reply, |wire| wire.init_hints(65), read_reply::<Inspection>);
     assert_eq!(read.unwrap_err().code, ErrorCode::TooLarge);
     let record = Bytes::from(vec![7; INSPECT_BYTES_MAX / 2 + 1]);
     let inspection = Inspection {
@@ -485,19 +497,23 @@ fn more_hints_than_a_key_can_have_and_records_beyond_a_frame_are_refused() {
         hints: vec![(NodeId(1), InspectedRecord::Record(record))],
         ..Inspection::default()
     };
-    let read = crossed!(inspect_reply, |wire| inspection.encode(&ReplyHeader::default(), wire), Inspection::decode);
+    let read = crossed!(
+        inspect_reply,
+        |wire| write_reply(&Ok(inspection), &ReplyHeader::default(), wire),
+        read_reply::<Inspection>
+    );
     assert_eq!(read.unwrap_err().code, ErrorCode::TooLarge);
 }
 
 #[test]
 fn a_change_that_is_not_understood_refuses_all() {
     let mut message = Builder::new_default();
-    let request: stage_request::Builder<'_> = message.init_root();
-    let mut list = request.init_changes(2);
+    let mut request: stage_request::Builder<'_> = message.init_root();
+    let mut list = request.reborrow().init_changes(2);
     list.reborrow().get(0).set_replicas(3);
     // A leave without a node.
     list.reborrow().get(1).set_leave(());
-    let failure = convert::decode_changes(list.into_reader()).unwrap_err();
+    let failure = read_request::<StageRequest>(request.into_reader()).unwrap_err();
     assert_eq!(failure.code, ErrorCode::InvalidRequest);
     assert!(failure.message.contains("changes.node") && failure.message.contains("nothing was done"), "{failure:?}");
 }
@@ -524,10 +540,10 @@ fn an_overview_is_read_back_and_what_a_newer_node_calls_otherwise_is_asked_like_
     };
     let mut message = Builder::new_default();
     let mut wire: overview_reply::Builder<'_> = message.init_root();
-    ClusterOverview::encode(&Ok(overview.clone()), &ReplyHeader::default(), wire.reborrow());
-    assert_eq!(ClusterOverview::decode(wire.reborrow_as_reader()), Ok(overview));
+    write_reply(&Ok(overview.clone()), &ReplyHeader::default(), wire.reborrow());
+    assert_eq!(read_reply::<ClusterOverview>(wire.reborrow_as_reader()), Ok(overview));
     wire.reborrow().get_nodes().unwrap().get(1).set_departure("retired");
-    assert_eq!(ClusterOverview::decode(wire.into_reader()).unwrap().nodes[1].departure, None);
+    assert_eq!(read_reply::<ClusterOverview>(wire.into_reader()).unwrap().nodes[1].departure, None);
 }
 
 #[test]
@@ -541,10 +557,9 @@ fn nobody_waits_for_a_node_that_is_over() {
 #[test]
 fn sets_of_absent_nodes_are_read_back_and_bounded() {
     let absent = vec![vec![NodeId(1), NodeId(u128::MAX)], Vec::new()];
-    let read = crossed!(overview_request, |wire| convert::encode_absent(wire, &absent), convert::decode_absent);
-    assert_eq!(read, Ok(absent));
-    let many = vec![Vec::new(); ABSENT_SETS_MAX + 1];
-    let read = crossed!(overview_request, |wire| convert::encode_absent(wire, &many), convert::decode_absent);
+    assert_request_survives!(overview_request, OverviewRequest { absent });
+    let many = OverviewRequest { absent: vec![Vec::new(); ABSENT_SETS_MAX + 1] };
+    let read = crossed!(overview_request, |wire| write_request(&many, wire), read_request::<OverviewRequest>);
     assert_eq!(read.unwrap_err().code, ErrorCode::TooLarge);
 }
 

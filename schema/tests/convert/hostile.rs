@@ -343,7 +343,7 @@ proptest! {
                 let _ = convert::decode_peer_results(list, 2, 1000);
             }
             if let Ok(status) = message.get_root::<kv_capnp::status_reply::Reader<'_>>() {
-                let _ = convert::decode_status(status);
+                let _ = convert::read_reply::<convert::Status>(status);
             }
         }
     }

@@ -231,19 +231,14 @@ impl Driver {
     }
 
     /// A node's status.
-    pub(crate) async fn status(
-        self: Rc<Self>,
-        node: NodeId,
-        budget: Duration,
-    ) -> Result<(Status, Vec<convert::Warning>), Error> {
+    pub(crate) async fn status(self: Rc<Self>, node: NodeId, budget: Duration) -> Result<Status, Error> {
         self.within(budget, async {
             let kv = self.capabilities(node).await?.kv;
             let mut request = kv.status_request();
             self.header(budget).encode(request.get().init_request().init_header());
             let response = request.send().promise.await.map_err(connection_lost)?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
-            let status = convert::decode_status(reply).map_err(Error::from_failure)?;
-            Ok((status, convert::decode_warnings(reply).map_err(Error::from_failure)?))
+            convert::read_reply(reply).map_err(Error::from_failure)
         })
         .await
     }

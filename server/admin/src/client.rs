@@ -297,14 +297,14 @@ impl ClusterConnection {
         let present = nodes.iter().filter_map(|index| Some((*index, layout.member(*index)?)));
         join_all(present.map(|(index, member)| async move {
             let node = self.client.node(index);
-            let (answer, repair) = futures_util::future::join(node.status_with_warnings(), node.repair_status()).await;
-            let warnings = answer.iter().flat_map(|(_, coded)| coded.clone());
+            let (answer, repair) = futures_util::future::join(node.status(), node.repair_status()).await;
+            let warnings = answer.iter().flat_map(|status| status.coded_warnings.clone());
             NodeStatus {
                 index,
                 name: member.name.clone(),
                 address: member.addresses.join(" "),
                 warnings: warnings.collect(),
-                answer: answer.map(|(status, _)| status),
+                answer,
                 repair: repair.ok(),
             }
         }))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use reports::diagnosis::{ClientRate, DiagnosisRequest, client_name};
 use serde_json::{Value, json};
 
-use crate::client::{ClientsRequest, ClusterConnection, ConnectedClient, Node, NodeReply};
+use crate::client::{ClientsRequest, ClusterConnection, ConnectedClient, JsonMethod, Node, NodeReply};
 
 /// The clients of one node, busiest first.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub async fn query_with_rates(connection: &ClusterConnection, request: &ClientsR
     connection.refresh_overview().await;
     let ask = async |node: Node| {
         // Fetch the rates first, because `request` may close this very connection. It is sent even if the fetch fails.
-        let rates = node.diagnose(&DiagnosisRequest::ClientRates).await.ok();
+        let rates = node.call_serialized(JsonMethod::Diagnose, &DiagnosisRequest::ClientRates).await.ok();
         Ok(NodeClients::new(node.clients(request.clone()).await?, rates))
     };
     connection.ask(&connection.present(), ask).await
@@ -146,13 +146,11 @@ fn host(address: &str) -> &str {
 pub fn as_json(replies: &[NodeReply<NodeClients>]) -> Value {
     let open = |(client, rate): &(ConnectedClient, Option<ClientRate>)| {
         let rate = rate.as_ref();
-        json!({
-            "user": client.user, "address": client.address, "client": client.client, "tls": client.is_encrypted,
-            "seconds": client.seconds, "operations": client.operations, "bytes": client.bytes, "ended": client.is_ended,
-            "agent": rate.map_or("", |rate| &rate.agent),
-            "operations_per_second": rate.map(|rate| rate.operations_per_second),
-            "bytes_per_second": rate.map(|rate| rate.bytes_per_second),
-        })
+        let mut json = json!(client);
+        json["agent"] = json!(rate.map_or("", |rate| &rate.agent));
+        json["operations_per_second"] = json!(rate.map(|rate| rate.operations_per_second));
+        json["bytes_per_second"] = json!(rate.map(|rate| rate.bytes_per_second));
+        json
     };
     let closed = |rate: &ClientRate| {
         json!({

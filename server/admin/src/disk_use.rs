@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     AdminError,
-    client::{Answers, ClusterConnection},
+    client::{Answers, ClusterConnection, JsonMethod},
 };
 
 #[derive(Debug)]
@@ -20,7 +20,9 @@ pub struct DiskReport {
 }
 
 pub async fn query(connection: &ClusterConnection, nodes: &[NodeIndex]) -> Result<DiskReport, AdminError> {
-    let replies = connection.ask(nodes, async |node| node.diagnose(&DiagnosisRequest::DiskUse).await).await;
+    let replies = connection
+        .ask(nodes, async |node| node.call_serialized(JsonMethod::Diagnose, &DiagnosisRequest::DiskUse).await)
+        .await;
     let nodes = Answers::<NodeDisk>::of(replies)?;
     let mut sums = BTreeMap::<&str, BucketDisk>::new();
     for one in nodes.answers.iter().flat_map(|(_, disk)| &disk.buckets) {

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::{
     AdminError,
-    client::{Answers, ClusterConnection, Error, HotKey, HotKeys, Node, sleep},
+    client::{Answers, ClusterConnection, Error, HotKey, HotKeys, JsonMethod, Node, sleep},
     encoding::{insert_json, insert_name},
 };
 
@@ -95,7 +95,11 @@ pub async fn busiest(
         sleep(until.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)).await;
     }
     let read = async |node: Node| {
-        try_join(node.hot_keys(false), node.diagnose::<Vec<HotGroup>>(&DiagnosisRequest::HotGroups)).await
+        try_join(
+            node.hot_keys(false),
+            node.call_serialized::<Vec<HotGroup>>(JsonMethod::Diagnose, &DiagnosisRequest::HotGroups),
+        )
+        .await
     };
     let Answers { answers, failures } = Answers::of(connection.ask(&connection.present(), read).await)?;
     let (counted, groups): (Vec<_>, Vec<_>) = answers.into_iter().map(|(_, answer)| answer).unzip();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     AdminError,
-    client::{ClusterConnection, Node, NodeReply, RepairRun, RepairStatus, RepairTask, sleep},
+    client::{ClusterConnection, NodeReply, RepairRun, RepairStatus, RepairTask, sleep},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,15 +67,16 @@ impl RepairRequest {
     /// Returns the repairs that this request starts.
     pub fn tasks(&self) -> RepairRun {
         let all = !(self.exchange || self.hints || self.scrub || self.accept_loss);
-        RepairRun { exchange: all || self.exchange, hints: all || self.hints, scrub: all || self.scrub }
+        RepairRun {
+            exchange: all || self.exchange,
+            hints: all || self.hints,
+            scrub: all || self.scrub,
+            accept_loss: self.accept_loss,
+        }
     }
 
     pub async fn start(&self, connection: &ClusterConnection, nodes: &[NodeIndex]) -> RepairReport {
-        let start = async |node: Node| match self.accept_loss {
-            true => node.repair_accepting_loss(self.tasks()).await,
-            false => node.repair(self.tasks()).await,
-        };
-        let answers = connection.ask(nodes, start).await;
+        let answers = connection.ask(nodes, async |node| node.repair(self.tasks()).await).await;
         RepairReport { layout: connection.layout(), answers }
     }
 
@@ -131,25 +132,13 @@ fn node_as_json(layout: &Layout, answer: &NodeReply<RepairStatus>) -> Value {
     let NodeReply { name, answer, .. } = answer;
     match answer {
         Err(reason) => json!({"node": name, "error": reason.to_string()}),
-        Ok(status) => json!({
-            "node": name,
-            "tasks": status.tasks.iter().map(|task| json!({
-                "name": task.name,
-                "state": task.state,
-                "done": task.done,
-                "total": task.total,
-                "repaired": task.repaired,
-                "failed": task.failed,
-                "last_ms_ago": task.last_milliseconds_ago,
-            })).collect::<Vec<_>>(),
-            "hints": status.hints.iter().map(|backlog| json!({
-                "for": layout.member(backlog.target).map(|member| &member.name),
-                "objects": backlog.objects,
-                "bytes": backlog.bytes,
-                "refused": backlog.refused,
-            })).collect::<Vec<_>>(),
-            "unreadable": status.unreadable,
-            "throttle": status.throttle,
-        }),
+        Ok(status) => {
+            let mut json = json!(status);
+            json["node"] = json!(name);
+            for (at, backlog) in status.hints.iter().enumerate() {
+                json["hints"][at]["for"] = json!(layout.member(backlog.target).map(|member| &member.name));
+            }
+            json
+        }
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     AdminError,
-    client::{Answers, ClusterConnection},
+    client::{Answers, ClusterConnection, JsonMethod},
     encoding::insert_json,
 };
 
@@ -30,7 +30,9 @@ pub async fn query(
     bucket: Option<&str>,
     count: usize,
 ) -> Result<SlowReport, AdminError> {
-    let replies = connection.ask(nodes, async |node| node.diagnose(&DiagnosisRequest::SlowRequests).await).await;
+    let replies = connection
+        .ask(nodes, async |node| node.call_serialized(JsonMethod::Diagnose, &DiagnosisRequest::SlowRequests).await)
+        .await;
     let (mut nodes, mut requests) = (Answers::<SlowRequests>::of(replies)?, Vec::new());
     for (name, report) in &mut nodes.answers {
         let wanted = report.requests.drain(..).filter(|request| bucket.is_none_or(|bucket| request.bucket == bucket));

@@ -114,7 +114,7 @@ fn omit_departed(layout: &Layout, nodes: &mut Vec<NodeStatus>) {
         || nodes.iter().filter_map(|node| node.answer.as_ref().ok()).filter(|answer| answer.epoch == layout.epoch);
     // A list at its length limit may have omitted the peer.
     let complete =
-        || answers().filter(|answer| answer.omitted_peers().next().is_none() || answer.peers.len() < LISTED_PEERS_MAX);
+        || answers().filter(|answer| answer.omitted_peers.is_empty() || answer.peers.len() < LISTED_PEERS_MAX);
     let is_unlisted = |index| complete().any(|answer| answer.peers.iter().all(|peer| peer.node != index));
     let silent = nodes.iter().filter(|node| node.answer.is_err()).map(|node| node.index);
     let departed: Vec<_> = silent.filter(|index| !layout.is_active(*index) && is_unlisted(*index)).collect();
@@ -240,20 +240,9 @@ fn node_as_json(node: &NodeStatus) -> Value {
                 .map(|it| json!({"node": it.node, "text": it.text})).collect::<Vec<_>>(),
             "unreadable": node.repair.as_ref().map(|repair| repair.unreadable),
             "throttle": node.repair.as_ref().map(|repair| repair.throttle),
-            "peers": answer.peers.iter().map(|peer| json!({
-                "node": peer.node.0,
-                "state": peer.state,
-                "gossip": peer.gossip,
-                "round_trip_us": peer.round_trip_micros,
-                "hints": peer.hints,
-                "hint_bytes": peer.hint_bytes,
-            })).collect::<Vec<_>>(),
-            "omitted_peers": answer.omitted_peers().map(|peers| json!({
-                "state": peers.state,
-                "gossip": peers.gossip,
-                "count": peers.count,
-            })).collect::<Vec<_>>(),
-            "counters": answer.node_counters().map(|counter| (counter.name.clone(), counter.value.into()))
+            "peers": answer.peers,
+            "omitted_peers": answer.omitted_peers,
+            "counters": answer.counters.iter().map(|counter| (counter.name.clone(), counter.value.into()))
                 .collect::<serde_json::Map<String, Value>>(),
         }),
     }

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     AdminError, ErrorKind,
     client::{
-        ClusterConnection, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest,
-        cluster_ms, sleep,
+        ClusterConnection, Limits, Right, Role, Token, UserChange, UserEntry, Users, UsersRequest, cluster_ms, sleep,
     },
 };
 
@@ -55,11 +54,8 @@ pub async fn disable(connection: &ClusterConnection) -> Result<Users, AdminError
 /// Returns whether a user must present a token, after setting that to `wanted` if given. For operators.
 pub async fn token_only(connection: &ClusterConnection, user: &str, wanted: Option<bool>) -> Result<bool, AdminError> {
     check_name(connection, &UserChange { name: user.to_owned(), ..UserChange::default() }, false).await?;
-    let names = match wanted {
-        Some(wanted) => connection.ask_in_turn(async |node| node.set_token_only(user, wanted).await).await?,
-        None => connection.ask_in_turn(async |node| node.token_only_users().await).await?,
-    };
-    Ok(names.iter().any(|name| name == user))
+    let change = wanted.map(|is_token_only| UsersRequest::TokenOnly { user: user.to_owned(), is_token_only });
+    Ok(ask(connection, change.unwrap_or_default()).await?.token_only.iter().any(|name| name == user))
 }
 
 /// Checks a change for mistyped names, which must neither create a user nor appear to remove a token or a right.
@@ -132,11 +128,10 @@ pub fn limits_as_json(limits: &Limits) -> Value {
 
 pub fn user_as_json(user: &UserEntry) -> Value {
     let right = |right: &Right| json!({"role": word(right.role), "buckets": right.buckets});
-    let token = |token: &TokenEntry| json!({"name": token.name, "expires_ms": token.expires_ms});
     json!({
         "name": user.name,
         "rights": user.rights.iter().map(right).collect::<Vec<_>>(),
-        "tokens": user.tokens.iter().map(token).collect::<Vec<_>>(),
+        "tokens": user.tokens,
         "limits": limits_as_json(&user.limits),
     })
 }

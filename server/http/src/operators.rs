@@ -153,9 +153,8 @@ pub(super) async fn transfers(State(gateway): Node, origin: Caller, uri: Uri, he
 }
 
 pub(super) async fn history(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let history = |connection: Arc<ClusterConnection>| async move {
-        Ok(ring::commit::history_as_json(&ring::commit::history(&connection).await?))
-    };
+    let history =
+        |connection: Arc<ClusterConnection>| async move { Ok(json!(ring::commit::history(&connection).await?)) };
     query(&gateway, &origin, (&uri, &headers), history).await
 }
 
@@ -228,9 +227,9 @@ pub(super) async fn commit(State(gateway): Node, origin: Caller, request: Reques
     let (head, Commit { epoch, plan, allow_data_loss }) = read(&gateway, &origin, request).await?;
     let plan =
         ring::commit::hash(&plan).map_err(|error| Problem::invalid(format!("plan: {error}; nothing was done")))?;
-    let commit = CommitRequest { epoch, plan, accept_loss: allow_data_loss };
+    let commit = CommitRequest { epoch, plan, accept_loss: allow_data_loss, without_acceptors: false };
     let decide = move |connection: Arc<ClusterConnection>| async move {
-        Ok(ring::commit::as_json(&ring::commit::decide(&connection, commit).await?))
+        Ok(json!(ring::commit::decide(&connection, commit).await?))
     };
     ask(&gateway, &origin, (&head.uri, &head.headers), decide).await
 }

@@ -11,6 +11,9 @@ pub fn describe(request: &UsersRequest) -> Option<String> {
         UsersRequest::User(change) if change.is_removal => Some(format!("delete user {}", change.name)),
         UsersRequest::User(change) => Some(format!("change user {}: {}", change.name, parts(change).join(", "))),
         UsersRequest::Bucket { bucket, limits } => Some(format!("change bucket {bucket}: {}", limit(limits))),
+        UsersRequest::TokenOnly { user, is_token_only } => {
+            Some(format!("change user {user}: method {}", if *is_token_only { "token" } else { "any" }))
+        }
     }
 }
 

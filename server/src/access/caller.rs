@@ -169,7 +169,7 @@ impl Caller {
                 change.rights().try_for_each(|right| self.check(Role::Owner, &right.buckets))?;
                 snapshot.table.check_sharing(owner, change).map_err(refused)
             }
-            (UsersRequest::User(_) | UsersRequest::Bucket { .. }, _) => {
+            (UsersRequest::User(_) | UsersRequest::Bucket { .. } | UsersRequest::TokenOnly { .. }, _) => {
                 let what = "users, tokens, owners and limits";
                 self.note_refusal(&format!("change {what}"));
                 let message = format!(

@@ -196,7 +196,7 @@ mod tests {
         handle.run(RepairRun { hints: true, ..RepairRun::default() });
         let inbox = handle.take();
         assert_eq!(inbox.corrupt.len(), 1);
-        assert_eq!(inbox.run, RepairRun { exchange: false, hints: true, scrub: true });
+        assert_eq!(inbox.run, RepairRun { hints: true, scrub: true, ..RepairRun::default() });
         assert!(handle.take().corrupt.is_empty());
     }
 }

@@ -1,7 +1,6 @@
 //! Encodes and decodes ring changes, such as joins, leaves and new bucket properties, which an operator stages before
 //! committing them.
 
-use capnp::struct_list;
 use dynamo::{
     ident::{NodeId, is_bucket_name},
     layout::{BucketProperties, check::ADDRESSES_MAX},
@@ -11,22 +10,16 @@ use dynamo::{
 
 use super::super::{
     check_limit, decode_u128, invalid, list_length, malformed,
+    mapping::{AtMost, map_fields, map_with},
     ring::{decode_bucket, decode_member, encode_bucket, encode_member},
     strict_text,
 };
 use crate::admin_capnp as wire;
 
-/// Writes changes into a list of the same length.
-pub fn encode_changes(mut list: struct_list::Builder<'_, wire::ring_change::Owned>, changes: &[Change]) {
-    for (at, change) in (0..).zip(changes) {
-        encode_change(list.reborrow().get(at), change);
-    }
-}
-
-/// Reads a list of changes. If one is unknown, all are rejected, because applying only some could be unsafe.
-pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -> Result<Vec<Change>, Failure> {
-    check_limit("changes", STAGED_CHANGES_MAX, list.len() as usize, "changes")?;
-    list.iter().map(decode_change).collect()
+/// Changes to stage. If one is unknown, all are rejected, because applying only some could be unsafe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StageRequest {
+    pub changes: Vec<Change>,
 }
 
 /// New properties of a bucket.
@@ -39,20 +32,24 @@ pub struct SetBucket {
     pub before: BucketProperties,
 }
 
+map_fields! { StageRequest: changes = AtMost("changes", STAGED_CHANGES_MAX) }
+map_with! { SetBucket: wire::set_bucket_request::Owned, Self::decode, Self::encode }
+map_with! { Change: wire::ring_change::Owned, decode_change, encode_change }
+
 impl SetBucket {
-    pub fn encode(&self, mut wire: wire::set_bucket_request::Builder<'_>) {
+    fn encode(&self, mut wire: wire::set_bucket_request::Builder<'_>) {
         encode_bucket(wire.reborrow().init_bucket(), &self.bucket, &self.properties);
         encode_bucket(wire.init_before(), &self.bucket, &self.before);
     }
 
-    pub fn decode(wire: wire::set_bucket_request::Reader<'_>) -> Result<Self, Failure> {
+    fn decode(wire: wire::set_bucket_request::Reader<'_>) -> Result<Self, Failure> {
         let (bucket, properties) = decode_bucket(wire.get_bucket().map_err(|error| malformed("bucket", error))?)?;
         let (_, before) = decode_bucket(wire.get_before().map_err(|error| malformed("before", error))?)?;
         Ok(Self { bucket, properties, before })
     }
 }
 
-fn encode_change(mut wire: wire::ring_change::Builder<'_>, change: &Change) {
+fn encode_change(change: &Change, mut wire: wire::ring_change::Builder<'_>) {
     if let Some(node) = node_of(change) {
         wire.set_node(&node.0.to_be_bytes());
     }

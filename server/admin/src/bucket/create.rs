@@ -121,8 +121,8 @@ pub async fn set(
 
 impl Changed {
     /// The report of the ring change, if there was one, with the options.
-    pub fn as_json(&self, report: fn(&CommitResult) -> Value) -> Value {
-        let mut report = self.decision.as_ref().map_or_else(|| json!({}), report);
+    pub fn as_json(&self) -> Value {
+        let mut report = self.decision.as_ref().map_or_else(|| json!({}), |decision| json!(decision));
         if let Some(Options { max_bytes, when_full, compression, feed_ms, deletion_protection, .. }) = self.options {
             report["options"] = json!({
                 "max_bytes": max_bytes, "when_full": when_full, "compression": compression, "feed_ms": feed_ms,

@@ -107,9 +107,8 @@ async fn find(connection: &ClusterConnection, bucket: &str, keys: &[Bytes]) -> V
 }
 
 async fn ask(connection: &ClusterConnection, bucket: &str, keys: &[Bytes]) -> Vec<Finding> {
-    let asked: Vec<(Bytes, u128)> = keys.iter().map(|key| (key.clone(), 0)).collect();
     let nodes = connection.present();
-    let replies = connection.ask(&nodes, async |node| node.reap_many(bucket, asked.clone(), false).await).await;
+    let replies = connection.ask(&nodes, async |node| node.check_reapable(bucket, keys).await).await;
     let layout = connection.layout();
     let finding = |at: usize, key: &Bytes| -> Option<Finding> {
         let owners: Vec<NodeIndex> = layout.owners(connection.partition(Key { bucket, key })).collect();

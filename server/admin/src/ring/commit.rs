@@ -2,7 +2,6 @@
 
 use dynamo::{layout::ConflictRule, staging::Change};
 use quorate::buckets::prepare_change;
-use serde_json::{Value, json};
 
 use super::staged_plan::hash_text;
 use crate::{
@@ -39,12 +38,6 @@ pub async fn decide(connection: &ClusterConnection, commit: CommitRequest) -> Re
     if decision.is_conflict { Err(conflict(&decision)) } else { Ok(decision) }
 }
 
-/// Like [`propose`], for use after a majority of the Paxos acceptors has been lost.
-pub async fn recover(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
-    prepare_buckets(connection, commit).await?;
-    connection.ask_in_turn(async |node| node.commit_without_acceptors(commit).await).await.map_err(undecided)
-}
-
 /// The committed changes, the oldest first.
 pub async fn history(connection: &ClusterConnection) -> Result<Vec<HistoryEntry>, AdminError> {
     Ok(connection.ask_in_turn(async |node| node.history().await).await?)
@@ -78,33 +71,4 @@ pub fn hash(text: &str) -> Result<[u8; 16], String> {
     let hash = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
     let hash = hash.ok_or("a plan hash is 32 hexadecimal digits (0-9, a-f); quorate ring plan prints it")?;
     Ok(hash.to_be_bytes())
-}
-
-/// What was decided, as JSON.
-pub fn as_json(decision: &CommitResult) -> Value {
-    json!({
-        "epoch": decision.epoch,
-        "hash": hash_text(&decision.hash),
-        "conflict": decision.is_conflict,
-        "changes": decision.changes,
-    })
-}
-
-/// The history, as JSON.
-pub fn history_as_json(entries: &[HistoryEntry]) -> Value {
-    entries.iter().map(entry_json).collect()
-}
-
-fn entry_json(entry: &HistoryEntry) -> Value {
-    json!({
-        "epoch": entry.epoch,
-        "hash": hash_text(&entry.hash),
-        "learned_ms": entry.learned_ms,
-        "nodes": entry.nodes,
-        "partition_bits": entry.partition_bits,
-        "replicas": entry.replicas,
-        "changes": entry.changes,
-        "changed_partitions": entry.changed_partitions,
-        "author": Some(&entry.author).filter(|author| !author.is_empty()),
-    })
 }

@@ -43,7 +43,14 @@ pub async fn prepare(
             refused(&format!("{} partitions would lose the majority of their copies", plan.below_quorum))
                 .next("start the nodes, or add --allow-data-loss if their copies are lost")
         }
-        Some(plan) => return Ok(Some(CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss })),
+        Some(plan) => {
+            return Ok(Some(CommitRequest {
+                epoch: plan.epoch,
+                plan: plan.hash,
+                accept_loss,
+                without_acceptors: false,
+            }));
+        }
     };
     // Unstage the removal, and restore the changes that were staged before.
     let undone = || ids.iter().map(|id| Change::Undo(Subject::Node(*id)));

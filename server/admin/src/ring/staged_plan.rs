@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::names::Names;
 use crate::{
     AdminError,
-    client::{Change, ClusterConnection, LoadRange, PlanNode, PlanReport, StagedPlan},
+    client::{Change, ClusterConnection, PlanNode, PlanReport, StagedPlan},
 };
 
 /// The staged changes and their plan, with the names of the nodes that they concern.
@@ -84,40 +84,11 @@ pub fn as_json(staging: &StagedPlan, names: &Names) -> Value {
 }
 
 fn plan_as_json(plan: &PlanReport) -> Value {
-    let balance = |balance: LoadRange| json!({"max": balance.max, "min": balance.min});
-    let node = |node: &PlanNode| {
-        json!({
-            "name": node.name,
-            "zone": node.zone,
-            "weight": node.weight,
-            "state": node.state,
-            "partitions_before": node.before,
-            "partitions": node.after,
-            "received": node.gained,
-            "ideal": node.ideal,
-            "received_bytes": node.incoming_bytes,
-            "room_bytes": free_bytes(node),
-        })
-    };
-    json!({
-        "epoch": plan.epoch,
-        "hash": hash_text(&plan.hash),
-        "commit": commit_line(plan),
-        "partition_bits": plan.partition_bits,
-        "partitions": 1u64.checked_shl(u32::from(plan.partition_bits)),
-        "replicas": plan.replicas,
-        "slots": plan.slots,
-        "moved": plan.moved,
-        "moved_lower_bound": plan.moved_bound,
-        "moved_bytes": plan.moved_bytes,
-        "balance": balance(plan.balance),
-        "balance_before": balance(plan.balance_before),
-        "balance_by_weight": balance(plan.balance_by_weight),
-        "partitions_below_quorum": plan.below_quorum,
-        "partitions_orphaned": plan.orphaned,
-        "partitions_unavailable_now": plan.unavailable_now,
-        "partitions_unavailable_on_the_way": plan.unavailable_on_the_way,
-        "warnings": plan.warnings,
-        "nodes": plan.nodes.iter().map(node).collect::<Vec<_>>(),
-    })
+    let mut json = json!(plan);
+    json["commit"] = json!(commit_line(plan));
+    json["partitions"] = json!(1u64.checked_shl(u32::from(plan.partition_bits)));
+    for (at, node) in plan.nodes.iter().enumerate() {
+        json["nodes"][at]["room_bytes"] = json!(free_bytes(node));
+    }
+    json
 }

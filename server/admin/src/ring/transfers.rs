@@ -12,7 +12,7 @@ use dynamo::{
 };
 use serde_json::{Value, json};
 
-use crate::client::{ClusterConnection, Departure, NodeReply, Transfer, Transfers, sleep};
+use crate::client::{ClusterConnection, Departure, NodeReply, Transfers, sleep};
 
 /// How often the progress is polled while waiting.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -111,36 +111,15 @@ impl RebalanceProgress {
 
 fn node_as_json(answer: &NodeReply<Transfers>, bytes_each: u64, may_be_stopped: bool) -> Value {
     let NodeReply { name, answer, .. } = answer;
-    let transfer = |transfer: &Transfer| {
-        json!({
-            "partition": transfer.partition,
-            "partition_bits": transfer.bits,
-            "state": transfer.state,
-            "with": Some(&transfer.peer).filter(|peer| !peer.is_empty()),
-            "records": transfer.records,
-            "records_total": Some(transfer.records_total).filter(|total| *total > 0),
-            "bytes": transfer.bytes,
-            "lo": transfer.lo,
-            "hi": transfer.hi,
-            "trouble": Some(&transfer.trouble).filter(|trouble| !trouble.is_empty()),
-        })
-    };
     match answer {
         Err(reason) => json!({"node": name, "error": reason.to_string()}),
-        Ok(transfers) => json!({
-            "node": name,
-            "epoch": transfers.epoch,
-            "coming": transfers.coming,
-            "going": transfers.going,
-            "unsettled": transfers.unsettled,
-            "bytes_in": transfers.bytes_in,
-            "bytes_per_second": transfers.bytes_per_second,
-            "remaining_seconds": remaining(transfers, bytes_each).ok(),
-            "waits_for_room": transfers.waits_for_space,
-            "throttle": transfers.throttle,
-            "may_be_stopped": may_be_stopped,
-            "transfers": transfers.transfers.iter().map(transfer).collect::<Vec<_>>(),
-        }),
+        Ok(transfers) => {
+            let mut json = json!(transfers);
+            json["node"] = json!(name);
+            json["remaining_seconds"] = json!(remaining(transfers, bytes_each).ok());
+            json["may_be_stopped"] = json!(may_be_stopped);
+            json
+        }
     }
 }
 
@@ -215,7 +194,8 @@ pub async fn average_replica_bytes(connection: &ClusterConnection) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Transfer, Transfers, remaining};
+    use super::{Transfers, remaining};
+    use crate::client::Transfer;
 
     #[test]
     fn time_is_estimated_only_while_transfers_make_progress() {

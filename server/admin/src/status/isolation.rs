@@ -34,7 +34,7 @@ impl Isolation {
             .clone()
             .map(|(index, answer)| {
                 let down = answer.peers.iter().filter(|peer| peer.state == "down");
-                (index, down.map(|peer| peer.node).chain(answer.omitted_down_partners()).collect())
+                (index, down.map(|peer| peer.node).chain(answer.omitted_down_partners.iter().copied()).collect())
             })
             .collect();
         let mut missed: BTreeMap<NodeIndex, usize> = BTreeMap::new();
@@ -46,7 +46,7 @@ impl Isolation {
         let names = nodes.iter().filter(is_apart).map(|node| node.name.clone()).collect();
         // A node may omit unreachable peers from its status, but always lists those that share a partition with it. So
         // its report still counts for the partitions that it owns.
-        let complete = answering.filter(|(_, answer)| answer.omitted_peers().all(|peers| peers.state != "down"));
+        let complete = answering.filter(|(_, answer)| answer.omitted_peers.iter().all(|peers| peers.state != "down"));
         let complete: BTreeSet<_> = complete.map(|(index, _)| &unreached[&index]).collect();
         let is_served = |partition| {
             let of_owners = layout.owners(partition).filter_map(|owner| unreached.get(&owner));

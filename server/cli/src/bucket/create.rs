@@ -9,7 +9,6 @@ use admin::{
         parse_retention,
         settings::changed,
     },
-    ring::commit,
 };
 use clap::{Args, builder::BoolishValueParser};
 use dynamo::{
@@ -192,7 +191,7 @@ impl Set {
             Ok(set(connection, name, change, !self.properties.is_empty(), self.options.change()).await?)
         })?;
         if self.cluster.output == Output::Json {
-            output::print_json(&done.as_json(commit::as_json))?;
+            output::print_json(&done.as_json())?;
             return Ok(Exit::Done);
         }
         match done.decision {

@@ -184,7 +184,7 @@ async fn added(
     let timeout = missing.is_empty().then_some(REBALANCE_TIMEOUT);
     output::say!("\n# {}", commit_line(plan))?;
     // Loss of data is never accepted here: an operator has to type that.
-    let commit = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false };
+    let commit = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false, without_acceptors: false };
     let exit = ring::commit_and_wait(&cluster, commit, timeout).await?;
     if exit != Exit::Done {
         return Ok(exit);

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use admin::ring::{
-    commit::{as_json, conflict, hash, history, history_as_json, propose, recover},
+    commit::{conflict, hash, history, propose},
     staged_plan::{StagingReport, abort, clear, hash_text},
 };
 use clap::Args;
 use dynamo::hlc::clock_of;
+use serde_json::json;
 
 use super::{staged_plan, transfers};
 use crate::{
@@ -73,22 +74,14 @@ pub struct Clear {
 
 impl CommitCommand {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let commit = CommitRequest { epoch: self.epoch, plan: self.plan, accept_loss: self.accept_loss };
-        commit_or_recover(&self.cluster, commit, self.without_acceptors, self.wait.then_some(self.wait_timeout))
+        let commit = CommitRequest {
+            epoch: self.epoch,
+            plan: self.plan,
+            accept_loss: self.accept_loss,
+            without_acceptors: self.without_acceptors,
+        };
+        client::block_on(commit_and_wait(&self.cluster, commit, self.wait.then_some(self.wait_timeout)))
     }
-}
-
-pub(super) fn commit_or_recover(
-    cluster: &Cluster,
-    commit: CommitRequest,
-    without_acceptors: bool,
-    timeout: Option<Duration>,
-) -> Result<Exit, CommandError> {
-    if !without_acceptors {
-        return client::block_on(commit_and_wait(cluster, commit, timeout));
-    }
-    let decision = client::with_connection(cluster, async |connection| Ok(recover(connection, commit).await?))?;
-    client::block_on(print_and_wait(cluster, decision, timeout))
 }
 
 /// Has a plan decided, prints the decision, and waits until the rebalance has finished if a timeout is given.
@@ -100,18 +93,11 @@ pub(crate) async fn commit_and_wait(
     let connection = client::connect(cluster).await?;
     let decision = propose(&connection, commit).await;
     connection.close().await;
-    print_and_wait(cluster, decision?, timeout).await
-}
-
-async fn print_and_wait(
-    cluster: &Cluster,
-    decision: CommitResult,
-    timeout: Option<Duration>,
-) -> Result<Exit, CommandError> {
+    let decision = decision?;
     if decision.is_conflict {
         // Programs get what was decided instead on standard output, too.
         if cluster.output == Output::Json {
-            output::print_json(&as_json(&decision))?;
+            output::print_json(&json!(decision))?;
         }
         return Err(conflict(&decision).into());
     }
@@ -126,7 +112,7 @@ async fn print_and_wait(
 
 fn print(form: Output, decision: &CommitResult, waits: bool) -> Result<(), CommandError> {
     match form {
-        Output::Json => output::print_json(&as_json(decision))?,
+        Output::Json => output::print_json(&json!(decision))?,
         Output::Table => {
             output::say!("epoch {} is decided", decision.epoch)?;
             decision.changes.iter().try_for_each(|change| output::say!("  {change}"))?;
@@ -194,7 +180,12 @@ impl Abort {
             staged_plan::print_staged(&staging, &names)?;
             staged_plan::print_notes(&staging)?;
         }
-        let commit = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: self.accept_loss };
+        let commit = CommitRequest {
+            epoch: plan.epoch,
+            plan: plan.hash,
+            accept_loss: self.accept_loss,
+            without_acceptors: false,
+        };
         client::block_on(commit_and_wait(&self.cluster, commit, self.wait.then_some(self.wait_timeout)))
     }
 }
@@ -216,7 +207,7 @@ impl History {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let entries = client::with_connection(&self.cluster, async |connection| Ok(history(connection).await?))?;
         match self.cluster.output {
-            Output::Json => output::print_json(&history_as_json(&entries))?,
+            Output::Json => output::print_json(&json!(entries))?,
             Output::Table => entries.iter().try_for_each(print_entry)?,
         }
         Ok(Exit::Done)

@@ -6,7 +6,7 @@ use admin::ring::force_remove::prepare;
 use clap::Args;
 use serde_json::json;
 
-use super::commit::commit_or_recover;
+use super::commit::commit_and_wait;
 use crate::{
     arguments::{self, Cluster},
     client,
@@ -61,7 +61,8 @@ impl ForceRemove {
         })?;
         if let Some(commit) = commit {
             let timeout = self.wait.then_some(self.wait_timeout);
-            return commit_or_recover(&self.cluster, commit, self.without_acceptors, timeout);
+            let commit = client::CommitRequest { without_acceptors: self.without_acceptors, ..commit };
+            return client::block_on(commit_and_wait(&self.cluster, commit, timeout));
         }
         match self.cluster.output {
             Output::Json => output::print_json(&json!({"epoch": epoch, "conflict": false, "changes": []}))?,

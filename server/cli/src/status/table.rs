@@ -69,7 +69,7 @@ pub(super) fn hints(layout: &Layout, nodes: &[NodeStatus]) -> Rows {
 fn peers(node: &NodeStatus) -> impl Iterator<Item = (String, String, u32)> {
     node.answer.iter().flat_map(|answer| {
         let listed = answer.peers.iter().map(|peer| (peer.state.clone(), peer.gossip.clone(), 1));
-        listed.chain(answer.omitted_peers().map(|peers| (peers.state, peers.gossip, peers.count)))
+        listed.chain(answer.omitted_peers.iter().map(|peers| (peers.state.clone(), peers.gossip.clone(), peers.count)))
     })
 }
 
@@ -89,7 +89,7 @@ fn tally(peers: impl Iterator<Item = (String, u32)>, good: &str) -> String {
 pub(super) fn counters(nodes: &[NodeStatus]) -> Rows {
     let mut rows = Rows::new("NODE | COUNTER | >VALUE | MEANING");
     for node in nodes {
-        for counter in node.answer.iter().flat_map(|answer| answer.node_counters()) {
+        for counter in node.answer.iter().flat_map(|answer| &answer.counters) {
             rows.push([node.name.clone(), counter.name.clone(), output::grouped(counter.value), counter.help.clone()]);
         }
     }

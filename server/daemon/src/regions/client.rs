@@ -22,7 +22,7 @@ use dynamo::{
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
-    convert::{HelloReply, Role, decode_finalized},
+    convert::{HelloReply, Role, read_reply},
     node_capnp::regions,
 };
 use server::{
@@ -128,7 +128,7 @@ impl RegionClient {
             request.get().set_version(target.0);
             let sent = timeout(FINALIZE_TIMEOUT, request.send().promise).await;
             let response = sent.map_err(|_| unavailable("no response"))?.map_err(unavailable)?;
-            decode_finalized(response.get().and_then(|response| response.get_reply()).map_err(unavailable)?)
+            read_reply::<ClusterVersion>(response.get().and_then(|response| response.get_reply()).map_err(unavailable)?)
         };
         exchange.await.map(drop).map_err(|failure| {
             // Other codes would describe the operator's own connection.

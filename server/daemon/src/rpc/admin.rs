@@ -15,7 +15,6 @@ use std::{cell::Cell, rc::Rc, sync::Arc};
 use capnp::Error;
 use control::ring::{buckets, commit, descriptions, overview, plan, rollout};
 use dynamo::{
-    access::Role,
     ident::NodeId,
     layout::{ConflictRule, View},
     operation::{Address, ErrorCode, Failure},
@@ -27,23 +26,22 @@ use reports::{
     load::{LoadRequest, NodeLoad},
 };
 use schema::{
-    admin_capnp::{admin, plan_reply},
+    admin_capnp::admin,
     convert::{
-        ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, ExportPage, ExportRequest,
-        INSPECT_BYTES_MAX, InspectedRecord, Inspection, ReapManyRequest, RepairRun, RepairStatus, ReplyHeader,
-        SetBucket, StagedPlan, TokenOnly, Users, UsersRequest, decode_absent, decode_changes, decode_forget,
-        decode_import, decode_inspect, decode_json_request, decode_long_json_request, encode_drained, encode_finalized,
-        encode_forgotten, encode_history, encode_imported, encode_json_reply, encode_reapable,
+        ClientsRequest, CommitRequest, CommitResult, ConnectedClient, ExportPage, ExportRequest, INSPECT_BYTES_MAX,
+        ImportRequest, InspectedRecord, Inspection, LIST_MAX, OverviewRequest, ReapManyRequest, RepairRun,
+        RepairStatus, ReplyHeader, SetBucket, StageRequest, Users, UsersRequest, decode_json_request,
+        decode_long_json_request, encode_json_reply, read_request, write_reply,
     },
 };
 use server::{
     access::{Caller, audit, describe, hide_from},
     membership::unblocked,
-    rpc::{Arrival, unreadable},
+    rpc::Arrival,
     worker::Driver,
 };
 use store::{CompactionScope, CompactionStatus};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use wire::ConnectionHandle;
 
 use crate::{buckets::BucketPages, host::NodeHost};
@@ -116,10 +114,10 @@ impl Admin {
         Ok(decided)
     }
 
-    async fn decide_plan(&self, commit: CommitRequest, is_recovery: bool) -> Result<CommitResult, Failure> {
+    async fn decide_plan(&self, commit: CommitRequest) -> Result<CommitResult, Failure> {
         let host = NodeHost::new(&self.driver.node);
-        self.audit(is_recovery.then(|| "commit without acceptors".to_owned()));
-        let decision = commit::commit_or_recover(&host, commit, is_recovery).await;
+        self.audit(commit.without_acceptors.then(|| "commit without acceptors".to_owned()));
+        let decision = commit::commit(&host, commit).await;
         self.note_author(&decision).await;
         let decided = decision?;
         rollout::confirm_commit(&host, &decided).await?;
@@ -138,17 +136,12 @@ impl Admin {
         }
         let (access, action) = (Arc::clone(&node.access), describe(&request));
         // Audit afterwards, when the names have been validated.
-        unblocked(move || access.users(request)).await.inspect(|_| self.audit(action))
-    }
-
-    async fn change_token_only(&self, change: TokenOnly) -> Result<Users, Failure> {
-        self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
-        let node = &self.driver.node;
-        node.membership.regions.role().check_open()?;
-        let method = if change.is_token_only { "token" } else { "any" };
-        let (access, action) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));
-        let changed = unblocked(move || access.set_token_only(&change).and_then(|()| access.users(UsersRequest::List)));
-        changed.await.inspect(|_| self.audit(Some(action)))
+        let mut users = unblocked(move || access.users(request)).await?;
+        self.audit(action);
+        if let Some(caller) = &self.caller {
+            hide_from(caller, &mut users);
+        }
+        Ok(users)
     }
 
     /// Checks the caller's permissions. Users also require a cluster secret, or anyone could impersonate a node.
@@ -181,6 +174,7 @@ impl Admin {
 
     /// Everything that this node has stored for a key.
     async fn inspect_key(&self, address: &Address) -> Result<Inspection, Failure> {
+        let _turn = self.take_turn().await;
         // A new region may receive records before the users that protect them.
         if self.driver.node.access.is_open() {
             self.driver.node.membership.regions.role().check_open()?;
@@ -240,6 +234,18 @@ impl Admin {
         Ok(u32::try_from(running + repairs + leaving).unwrap_or(u32::MAX))
     }
 
+    /// Fails while the node shuts down.
+    fn serving(&self) -> Result<&Self, Failure> {
+        self.driver.node.lifecycle.check_serving().map(|()| self)
+    }
+
+    /// Backpressure: a reply may have megabytes, so a caller that does not read must not make this node build several.
+    async fn take_turn(&self) -> MutexGuard<'_, ()> {
+        let turn = self.turn.lock().await;
+        self.connection.wait_for_outgoing_space().await;
+        turn
+    }
+
     fn header(&self, arrival: &Arrival<'_>) -> ReplyHeader {
         arrival.reply_header(&self.driver.node.client_limit)
     }
@@ -265,21 +271,35 @@ impl Admin {
         Ok(CompactReport { id, is_running, copied_bytes, total_bytes, freed_bytes, errors })
     }
 
-    /// Writes the staged changes and their plan, or the failure.
-    fn encode_plan(&self, arrival: &Arrival<'_>, staging: Result<StagedPlan, Failure>, wire: plan_reply::Builder<'_>) {
-        let header = self.header(arrival);
-        match staging {
-            Ok(staging) => staging.encode(&header, wire),
-            Err(failure) => StagedPlan::encode_failure(&header, &failure, wire),
-        }
-    }
-
-    fn begin_repairs(&self, run: RepairRun, accepts_loss: bool) -> RepairStatus {
+    fn begin_repairs(&self, run: RepairRun) -> RepairStatus {
         self.driver.node.maintenance.run(run);
-        if accepts_loss {
+        if run.accept_loss {
             self.driver.node.maintenance.accept_loss();
         }
         self.driver.node.repair_status()
+    }
+
+    async fn export_in_turn(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
+        let _turn = self.take_turn().await;
+        self.serving()?.export_counted(request).await
+    }
+
+    fn list_clients(&self, request: &ClientsRequest) -> Vec<ConnectedClient> {
+        let whose = format!("{}{}", request.end_user, request.end_address);
+        self.audit((!whose.is_empty()).then(|| format!("end connections of {whose:?}")));
+        let mut clients = self.driver.node.access.clients.list(request);
+        clients.truncate(LIST_MAX);
+        clients
+    }
+
+    /// Returns the number of operations in flight.
+    fn send_clients_away(&self, is_undone: bool) -> Result<u64, Failure> {
+        // Undoing the drain does not stop a shutdown.
+        if is_undone {
+            self.serving()?;
+        }
+        self.driver.node.lifecycle.send_clients_away(!is_undone);
+        Ok(self.driver.node.counters.iter().map(|counters| counters.client_operations_in_flight.read()).sum())
     }
 }
 
@@ -300,6 +320,24 @@ macro_rules! json_methods {
     )+};
 }
 
+/// Implements methods whose requests and replies are schema structs: `method(Params, Results): |admin, request| reply`.
+macro_rules! methods {
+    ($($method:ident($params:ident, $results:ident): |$admin:ident, $request:ident: $type:ty| $reply:expr,)+) => {$(
+        async fn $method(self: Rc<Self>, params: admin::$params, mut wire: admin::$results) -> Result<(), Error> {
+            let arrival = Arrival::now(&self.driver);
+            let request = read_request::<$type>(params.get()?.get_request()?);
+            drop(params);
+            let $admin = &*self;
+            let reply = async {
+                let $request = request?;
+                $reply
+            };
+            write_reply(&reply.await, &self.header(&arrival), wire.get().init_reply());
+            Ok(())
+        }
+    )+};
+}
+
 impl admin::Server for Admin {
     json_methods! {
         autopilot(AutopilotParams, AutopilotResults): decode_json_request => answer_autopilot,
@@ -315,264 +353,37 @@ impl admin::Server for Admin {
         settings(SettingsParams, SettingsResults): decode_json_request => answer_settings,
     }
 
-    async fn repair_status(
-        self: Rc<Self>,
-        _: admin::RepairStatusParams,
-        mut wire: admin::RepairStatusResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        self.driver.node.repair_status().encode(&self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn repair_run(
-        self: Rc<Self>,
-        params: admin::RepairRunParams,
-        mut wire: admin::RepairRunResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let request = params.get()?.get_request()?;
-        let (run, accepts_loss) = (RepairRun::decode(request), request.get_accept_loss());
-        let status = arrival.lifecycle().check_serving().map(|()| self.begin_repairs(run, accepts_loss));
-        let header = self.header(&arrival);
-        match status {
-            Ok(status) => status.encode(&header, wire.get().init_reply()),
-            Err(failure) => RepairStatus::encode_failure(&header, &failure, wire.get().init_reply()),
-        }
-        Ok(())
-    }
-
-    async fn inspect(
-        self: Rc<Self>,
-        params: admin::InspectParams,
-        mut wire: admin::InspectResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let address = arrival.lifecycle().check_serving().and(decode_inspect(params.get()?.get_request()?));
-        drop(params);
-        // Backpressure: a reply may have megabytes, so a caller that does not read must not make this node build
-        // several.
-        let _turn = self.turn.lock().await;
-        self.connection.wait_for_outgoing_space().await;
-        let inspection = async { self.inspect_key(&address?).await }.await;
-        let header = self.header(&arrival);
-        match inspection {
-            Ok(inspection) => inspection.encode(&header, wire.get().init_reply()),
-            Err(failure) => Inspection::encode_failure(&header, &failure, wire.get().init_reply()),
-        }
-        Ok(())
-    }
-
-    async fn reap_many(
-        self: Rc<Self>,
-        params: admin::ReapManyParams,
-        mut wire: admin::ReapManyResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let many = arrival.lifecycle().check_serving().and(ReapManyRequest::decode(params.get()?.get_request()?));
-        drop(params);
-        let results = async { self.check_reapable(&many?).await }.await;
-        encode_reapable(&self.header(&arrival), &results, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn export_records(
-        self: Rc<Self>,
-        params: admin::ExportRecordsParams,
-        mut wire: admin::ExportRecordsResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        // As for `inspect`: a caller that does not read must not make this node build many pages.
-        let _turn = self.turn.lock().await;
-        self.connection.wait_for_outgoing_space().await;
-        let request = arrival.lifecycle().check_serving().and(ExportRequest::decode(params.get()?.get_request()?));
-        let page = async { self.export_counted(request?).await }.await;
-        ExportPage::encode(&page, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn import_records(
-        self: Rc<Self>,
-        params: admin::ImportRecordsParams,
-        mut wire: admin::ImportRecordsResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let imported = match arrival.lifecycle().check_serving().and(decode_import(params.get()?.get_request()?)) {
-            Ok((epoch, records)) => self.import(epoch, records).await,
-            Err(failure) => Err(failure),
-        };
-        encode_imported(&imported, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn stage(self: Rc<Self>, params: admin::StageParams, mut wire: admin::StageResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let changes = params.get()?.get_request()?.get_changes().map_err(|error| unreadable(&error));
-        let changes = changes.and_then(decode_changes);
-        drop(params);
-        let staging = async { ring_changes::stage(&self.driver.node, changes?).await }.await;
-        self.encode_plan(&arrival, staging, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn plan(self: Rc<Self>, _: admin::PlanParams, mut wire: admin::PlanResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let staging = plan::staging(&NodeHost::new(&self.driver.node)).await;
-        self.encode_plan(&arrival, staging, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn clear(self: Rc<Self>, _: admin::ClearParams, mut wire: admin::ClearResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let staging = ring_changes::clear(&self.driver.node).await;
-        self.encode_plan(&arrival, staging, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn abort(self: Rc<Self>, params: admin::AbortParams, mut wire: admin::AbortResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let epoch = params.get()?.get_request()?.get_epoch();
-        drop(params);
-        let staging = ring_changes::abort(&self.driver.node, epoch).await;
-        self.encode_plan(&arrival, staging, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn commit(self: Rc<Self>, params: admin::CommitParams, mut wire: admin::CommitResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let commit = CommitRequest::decode(params.get()?.get_request()?);
-        let is_recovery = params.get()?.get_request()?.get_without_acceptors();
-        drop(params);
-        let decision = async { self.decide_plan(commit?, is_recovery).await }.await;
-        CommitResult::encode(&decision, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn set_bucket(
-        self: Rc<Self>,
-        params: admin::SetBucketParams,
-        mut wire: admin::SetBucketResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let wanted = SetBucket::decode(params.get()?.get_request()?);
-        drop(params);
-        let decision = async { self.decide_bucket(wanted?).await }.await;
-        CommitResult::encode(&decision, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn finalize_upgrade(
-        self: Rc<Self>,
-        _: admin::FinalizeUpgradeParams,
-        mut wire: admin::FinalizeUpgradeResults,
-    ) -> Result<(), Error> {
-        let (arrival, node) = (Arrival::now(&self.driver), &self.driver.node);
-        let version = super::finalize::finalize(node).await;
-        encode_finalized(&version, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn history(self: Rc<Self>, _: admin::HistoryParams, mut wire: admin::HistoryResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let history = ring_changes::history(&self.driver.node).await;
-        encode_history(&history, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn transfers(
-        self: Rc<Self>,
-        _: admin::TransfersParams,
-        mut wire: admin::TransfersResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let transfers = ring_changes::transfers(&self.driver.node);
-        transfers.encode(&self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn overview(
-        self: Rc<Self>,
-        params: admin::OverviewParams,
-        mut wire: admin::OverviewResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let absent = decode_absent(params.get()?.get_request()?);
-        drop(params);
-        let overview = async { overview::overview(&NodeHost::new(&self.driver.node), absent?).await }.await;
-        ClusterOverview::encode(&overview, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn forget(self: Rc<Self>, params: admin::ForgetParams, mut wire: admin::ForgetResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let node = decode_forget(params.get()?.get_request()?);
-        drop(params);
-        let forgotten = async { ring_changes::forget(&self.driver.node, node?).await }.await;
-        encode_forgotten(&forgotten, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn users(self: Rc<Self>, params: admin::UsersParams, mut wire: admin::UsersResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let request = params.get()?.get_request()?;
-        let (token_only, request) = (TokenOnly::decode(request), UsersRequest::decode(request));
-        drop(params);
-        let mut users = match (token_only, request) {
-            (Some(Ok(change)), _) => self.change_token_only(change).await,
-            (None, Ok(request)) => self.change_users(request).await,
-            (Some(Err(failure)), _) | (None, Err(failure)) => Err(failure),
-        };
-        if let (Some(caller), Ok(users)) = (&self.caller, &mut users) {
-            hide_from(caller, users);
-        }
-        let (node, mut reply) = (&self.driver.node, wire.get().init_reply());
-        Users::encode(&users, &self.header(&arrival), reply.reborrow());
-        TokenOnly::encode_names(&node.access.token_only_users(self.caller.as_deref()), reply);
-        Ok(())
-    }
-
-    async fn clients(
-        self: Rc<Self>,
-        params: admin::ClientsParams,
-        mut wire: admin::ClientsResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let request = ClientsRequest::decode(params.get()?.get_request()?);
-        let clients = request.map(|request| {
-            let ClientsRequest { end_user, end_address } = &request;
-            let is_ending = !end_user.is_empty() || !end_address.is_empty();
-            let whose = format!("{end_user}{end_address}");
-            self.audit(is_ending.then(|| format!("end connections of {whose:?}")));
-            self.driver.node.access.clients.list(&request)
-        });
-        ConnectedClient::encode_all(&clients, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn hot_keys(
-        self: Rc<Self>,
-        params: admin::HotKeysParams,
-        mut wire: admin::HotKeysResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let begins = params.get()?.get_request()?.get_begin();
-        drop(params);
-        let counted = self.driver.node.hot_keys.ask(self.driver.now(), begins);
-        counted.encode(&self.header(&arrival), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn drain(self: Rc<Self>, params: admin::DrainParams, mut wire: admin::DrainResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let node = &self.driver.node;
-        let is_undone = params.get()?.get_request()?.get_undo();
-        // Undoing the drain does not stop a shutdown.
-        let in_flight = if is_undone { arrival.lifecycle().check_serving() } else { Ok(()) }.map(|()| {
-            node.lifecycle.send_clients_away(!is_undone);
-            node.counters.iter().map(|counters| counters.client_operations_in_flight.read()).sum()
-        });
-        encode_drained(&in_flight, &self.header(&arrival), wire.get().init_reply());
-        Ok(())
+    methods! {
+        abort(AbortParams, AbortResults): |admin, epoch: u64| ring_changes::abort(&admin.driver.node, epoch).await,
+        clear(ClearParams, ClearResults): |admin, _request: ()| ring_changes::clear(&admin.driver.node).await,
+        clients(ClientsParams, ClientsResults): |admin, request: ClientsRequest| Ok(admin.list_clients(&request)),
+        commit(CommitParams, CommitResults): |admin, commit: CommitRequest| admin.decide_plan(commit).await,
+        drain(DrainParams, DrainResults): |admin, is_undone: bool| admin.send_clients_away(is_undone),
+        export_records(ExportRecordsParams, ExportRecordsResults):
+            |admin, request: ExportRequest| admin.export_in_turn(request).await,
+        finalize_upgrade(FinalizeUpgradeParams, FinalizeUpgradeResults):
+            |admin, _request: ()| super::finalize::finalize(&admin.driver.node).await,
+        forget(ForgetParams, ForgetResults): |admin, node: NodeId| ring_changes::forget(&admin.driver.node, node).await,
+        history(HistoryParams, HistoryResults): |admin, _request: ()| ring_changes::history(&admin.driver.node).await,
+        hot_keys(HotKeysParams, HotKeysResults):
+            |admin, begins: bool| Ok(admin.driver.node.hot_keys.ask(admin.driver.now(), begins)),
+        import_records(ImportRecordsParams, ImportRecordsResults):
+            |admin, request: ImportRequest| admin.serving()?.import(request.epoch, request.records).await,
+        inspect(InspectParams, InspectResults): |admin, address: Address| admin.serving()?.inspect_key(&address).await,
+        overview(OverviewParams, OverviewResults):
+            |admin, request: OverviewRequest| overview::overview(&NodeHost::new(&admin.driver.node), request.absent).await,
+        plan(PlanParams, PlanResults): |admin, _request: ()| plan::staging(&NodeHost::new(&admin.driver.node)).await,
+        reap_many(ReapManyParams, ReapManyResults):
+            |admin, request: ReapManyRequest| admin.serving()?.check_reapable(&request).await,
+        repair_run(RepairRunParams, RepairRunResults): |admin, run: RepairRun| Ok(admin.serving()?.begin_repairs(run)),
+        repair_status(RepairStatusParams, RepairStatusResults):
+            |admin, _request: ()| Ok(admin.driver.node.repair_status()),
+        set_bucket(SetBucketParams, SetBucketResults): |admin, change: SetBucket| admin.decide_bucket(change).await,
+        stage(StageParams, StageResults):
+            |admin, request: StageRequest| ring_changes::stage(&admin.driver.node, request.changes).await,
+        transfers(TransfersParams, TransfersResults):
+            |admin, _request: ()| Ok(ring_changes::transfers(&admin.driver.node)),
+        users(UsersParams, UsersResults): |admin, request: UsersRequest| admin.change_users(request).await,
     }
 }
 

@@ -13,7 +13,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     upgrade::{ClusterVersion, NodeVersions},
 };
-use schema::{convert::encode_finalized, node_capnp::regions};
+use schema::{convert::write_reply, node_capnp::regions};
 use server::{
     rpc::Arrival,
     worker::{ConnectionQuota, Driver, WorkerHandle, region_handle::Message},
@@ -99,7 +99,7 @@ impl regions::Server for Regions {
             self.check_listed()?;
             finalize::run_step(node, step, target).await.map(|()| node.membership.own_versions().cluster)
         };
-        encode_finalized(&version.await, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
+        write_reply(&version.await, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use reports::{
     warnings::Warning,
 };
 use schema::{
-    convert::{Counter, ReplyHeader, Status, encode_status, encode_warnings},
+    convert::{Counter, ReplyHeader, Status, write_reply},
     kv_capnp::status_reply,
 };
 use server::{process::counters::Counters, worker::NodeParts};
@@ -21,7 +21,7 @@ use store::{self, HintStatus, SpaceLevel};
 
 use super::peer_report::{PeerReport, PeerView};
 
-pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_reply::Builder<'_>) {
+pub(super) fn encode(node: &NodeParts, header: ReplyHeader, wire: status_reply::Builder<'_>) {
     let (known, store) = (node.membership.ring_snapshot(), node.store.status());
     let mut counters =
         Vec::from_iter(Counters::sum(&node.counters).into_iter().map(|(name, value, help)| counter(name, value, help)));
@@ -39,7 +39,6 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
     counters.push(counter("authentication_off", node.access.is_open().into(), "1 if the cluster has no users"));
     let warnings = Vec::from_iter(warnings::of(node, &known, &store, &hints, &peers).into_iter().map(Warning::from));
     let status = Status {
-        header,
         node: node.membership.me().map_or(u16::MAX, |me| me.0),
         name: node.config.name.clone(),
         version: release::version(),
@@ -54,12 +53,13 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
         connections: u32::try_from(node.connections()).unwrap_or(u32::MAX),
         warnings: warnings.iter().map(|warning| warning.text.clone()).collect(),
         peers: peers.listed.iter().map(PeerView::status).collect(),
+        coded_warnings: warnings,
+        omitted_peers: Vec::from_iter(peers.omitted_counts()),
+        omitted_down_partners: peers.omitted_down().filter(|peer| known.is_partner(*peer)).collect(),
         counters,
     }
-    .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)))
     .with_unconfirmed(control::ring::unconfirmed::buckets(&node.membership.settings()));
-    encode_status(wire.reborrow(), &status);
-    encode_warnings(wire, &warnings);
+    write_reply(&Ok(status), &header, wire);
 }
 
 /// The node's state, as `status` shows it.

@@ -156,7 +156,7 @@ fn a_lone_node_has_nobody_to_repair_with_and_says_so() {
     local(async {
         let client = cluster.client(0).await;
         store(&client, Level::Quorum, &keys(0, 50), b"value").await;
-        client.repair(RepairRun { exchange: true, hints: true, scrub: true }).await;
+        client.repair(RepairRun { exchange: true, hints: true, scrub: true, accept_loss: false }).await;
         until(async || task(&client, "scrub").await.last_milliseconds_ago.is_some()).await;
         let status = client.repairs().await;
         assert!(status.tasks.iter().all(|task| task.state == "idle" || task.name == "scrub"), "{status:?}");

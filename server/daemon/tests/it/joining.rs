@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use daemon::RunningNode;
 use dynamo::layout::{BucketProperties, Level};
-use schema::convert::{CommitRequest, CommitResult, SetBucket, StagedPlan};
+use schema::convert::{CommitRequest, CommitResult, SetBucket, StagedPlan, read_reply, write_request};
 use store::{Store, StoreConfig};
 
 use crate::cluster::{Client, Cluster, free_address, local, until};
@@ -20,15 +20,17 @@ fn open_store(directory: &Path) -> Store {
 async fn add_bucket(client: &Client, name: &str) {
     let mut request = client.admin.set_bucket_request();
     let properties = BucketProperties { level: Level::Quorum, ..BucketProperties::default() };
-    SetBucket { bucket: name.to_owned(), properties, before: BucketProperties::default() }
-        .encode(request.get().init_request());
-    CommitResult::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap()).unwrap();
+    write_request(
+        &SetBucket { bucket: name.to_owned(), properties, before: BucketProperties::default() },
+        request.get().init_request(),
+    );
+    read_reply::<CommitResult>(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap()).unwrap();
 }
 
 async fn plan(client: &Client) -> Option<CommitRequest> {
     let response = client.admin.plan_request().send().promise.await.unwrap();
-    let plan = StagedPlan::decode(response.get().unwrap().get_reply().unwrap()).unwrap().plan?;
-    Some(CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false })
+    let plan = read_reply::<StagedPlan>(response.get().unwrap().get_reply().unwrap()).unwrap().plan?;
+    Some(CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false, without_acceptors: false })
 }
 
 #[test]
@@ -53,9 +55,9 @@ fn a_newcomer_waits_idly_for_older_layouts_and_stores_them_without_a_gap() {
         until(async || plan(&client).await.is_some()).await;
         newcomer.end().unwrap();
         let mut request = client.admin.commit_request();
-        plan(&client).await.unwrap().encode(request.get().init_request());
+        write_request(&plan(&client).await.unwrap(), request.get().init_request());
         let response = request.send().promise.await.unwrap();
-        assert_eq!(CommitResult::decode(response.get().unwrap().get_reply().unwrap()).unwrap().epoch, 4);
+        assert_eq!(read_reply::<CommitResult>(response.get().unwrap().get_reply().unwrap()).unwrap().epoch, 4);
 
         // Simulate a crash after the node stored the new layout, but before it fetched the older ones.
         cluster.end_node(0);

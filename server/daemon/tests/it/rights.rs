@@ -14,7 +14,7 @@ use schema::{
     admin_capnp::{admin, refused_call},
     convert::{
         ChangesRequest, ClientsRequest, CommitResult, ConnectedClient, HelloRequest, SetBucket, Users, UsersRequest,
-        decode_changes_page, decode_optional_failure, decode_scan_page,
+        decode_changes_page, decode_optional_failure, decode_scan_page, read_reply, write_request,
     },
     kv_capnp::kv,
 };
@@ -44,9 +44,9 @@ fn user(token_text: &str, rights: &[(Role, &str)]) -> UserChange {
 
 async fn users(client: &Client, request: UsersRequest) -> Result<Users, Failure> {
     let mut call = client.admin.users_request();
-    request.encode(call.get().init_request());
+    write_request(&request, call.get().init_request());
     let response = call.send().promise.await.unwrap();
-    Users::decode(response.get().unwrap().get_reply().unwrap())
+    read_reply::<Users>(response.get().unwrap().get_reply().unwrap())
 }
 
 async fn change(client: &Client, change: UserChange) {
@@ -56,16 +56,19 @@ async fn change(client: &Client, change: UserChange) {
 async fn set_level(client: &Client, bucket: &str, level: Level) -> Result<CommitResult, Failure> {
     let mut call = client.admin.set_bucket_request();
     let properties = BucketProperties { level, ..BucketProperties::default() };
-    SetBucket { bucket: bucket.to_owned(), properties, ..SetBucket::default() }.encode(call.get().init_request());
+    write_request(
+        &SetBucket { bucket: bucket.to_owned(), properties, ..SetBucket::default() },
+        call.get().init_request(),
+    );
     let response = call.send().promise.await.unwrap();
-    CommitResult::decode(response.get().unwrap().get_reply().unwrap())
+    read_reply::<CommitResult>(response.get().unwrap().get_reply().unwrap())
 }
 
 async fn clients(client: &Client, request: ClientsRequest) -> Vec<ConnectedClient> {
     let mut call = client.admin.clients_request();
-    request.encode(call.get().init_request());
+    write_request(&request, call.get().init_request());
     let response = call.send().promise.await.unwrap();
-    ConnectedClient::decode_all(response.get().unwrap().get_reply().unwrap()).unwrap()
+    read_reply::<Vec<ConnectedClient>>(response.get().unwrap().get_reply().unwrap()).unwrap()
 }
 
 /// An operation in another bucket than the default one.

@@ -14,7 +14,7 @@ use dynamo::{
 };
 use schema::convert::{
     CommitResult, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role, SETTINGS_BYTES_MAX, SetBucket,
-    SettingsReply, SettingsRequest, decode_finalized, decode_peer_results, encode_peer_operations,
+    SettingsReply, SettingsRequest, decode_peer_results, encode_peer_operations, read_reply, write_request,
 };
 use server::first_layout;
 use wire::ConnectionHandle;
@@ -119,14 +119,16 @@ async fn settings_of(cluster: &Cluster, node: usize) -> Settings {
 async fn make_strong(client: &Client) -> Result<CommitResult, Failure> {
     let mut request = client.admin.set_bucket_request();
     let properties = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
-    SetBucket { bucket: "names".to_owned(), properties, before: BucketProperties::default() }
-        .encode(request.get().init_request());
-    CommitResult::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())
+    write_request(
+        &SetBucket { bucket: "names".to_owned(), properties, before: BucketProperties::default() },
+        request.get().init_request(),
+    );
+    read_reply::<CommitResult>(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())
 }
 
 async fn finalize(client: &Client) -> Result<ClusterVersion, Failure> {
     let response = client.admin.finalize_upgrade_request().send().promise.await.unwrap();
-    decode_finalized(response.get().unwrap().get_reply().unwrap())
+    read_reply(response.get().unwrap().get_reply().unwrap())
 }
 
 /// Two of three founders, which are connected, and the identity of the third, which was never started.

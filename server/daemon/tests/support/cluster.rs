@@ -23,7 +23,7 @@ use schema::{
     admin_capnp::admin,
     convert::{
         HelloReply, HelloRequest, InspectedRecord, Inspection, RepairRun, RepairStatus, RequestHeader, Role, Status,
-        decode_replies, decode_reply, decode_status, encode_inspect, encode_operation, encode_operations,
+        decode_replies, decode_reply, encode_operation, encode_operations, read_reply, write_request,
     },
     kv_capnp::{self, kv},
     node_capnp::node,
@@ -219,35 +219,35 @@ impl Client {
 
     pub async fn status(&self) -> Status {
         let response = self.kv.status_request().send().promise.await.unwrap();
-        decode_status(response.get().unwrap().get_reply().unwrap()).unwrap()
+        read_reply::<Status>(response.get().unwrap().get_reply().unwrap()).unwrap()
     }
 
     /// The node's repair status.
     pub async fn repairs(&self) -> RepairStatus {
         let response = self.admin.repair_status_request().send().promise.await.unwrap();
-        RepairStatus::decode(response.get().unwrap().get_reply().unwrap()).unwrap()
+        read_reply::<RepairStatus>(response.get().unwrap().get_reply().unwrap()).unwrap()
     }
 
     /// Starts repairs on the node at once.
     pub async fn repair(&self, run: RepairRun) {
         let mut request = self.admin.repair_run_request();
-        run.encode(request.get().init_request());
+        write_request(&run, request.get().init_request());
         request.send().promise.await.unwrap();
     }
 
     /// Makes the node accept the loss of data that exists only in its unreadable records.
     pub async fn accept_loss(&self) {
         let mut request = self.admin.repair_run_request();
-        RepairRun::default().encode_accepting_loss(request.get().init_request());
+        write_request(&RepairRun { accept_loss: true, ..RepairRun::default() }, request.get().init_request());
         request.send().promise.await.unwrap();
     }
 
     /// What the node holds under a key.
     pub async fn held(&self, key: &str) -> InspectedRecord {
         let mut request = self.admin.inspect_request();
-        encode_inspect(request.get().init_request(), &address(key));
+        write_request(&address(key), request.get().init_request());
         let response = request.send().promise.await.unwrap();
-        Inspection::decode(response.get().unwrap().get_reply().unwrap()).unwrap().record
+        read_reply::<Inspection>(response.get().unwrap().get_reply().unwrap()).unwrap().record
     }
 
     pub async fn counter(&self, name: &str) -> u64 {

@@ -4,7 +4,6 @@ use admin::{
     AdminError,
     bucket::{Compression, OptionChange, WhenFull, create, settings},
     client::{Limits, parse_conflict_rule},
-    ring::commit,
     users,
 };
 use axum::{
@@ -61,7 +60,7 @@ pub(crate) async fn create(State(gateway): Node, origin: Caller, request: Reques
     ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
         let properties = create::checked(apply(BucketProperties::default()))?;
         create::check_absent(&connection, &name).await?;
-        Ok(commit::as_json(&create::create(&connection, &name, &properties, limits, options).await?))
+        Ok(json!(create::create(&connection, &name, &properties, limits, options).await?))
     })
     .await
 }
@@ -88,7 +87,7 @@ pub(crate) async fn set(
             ))),
             (properties, _) => Ok(properties),
         };
-        Ok(create::set(&connection, &name, change, is_named, options).await?.as_json(commit::as_json))
+        Ok(create::set(&connection, &name, change, is_named, options).await?.as_json())
     })
     .await
 }

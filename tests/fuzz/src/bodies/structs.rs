@@ -18,6 +18,18 @@ type Decoder = fn(&Message<'_>) -> capnp::Result<()>;
 
 type Message<'m> = Reader<SegmentArray<'m>>;
 
+macro_rules! request {
+    ($wire:ident, $type:ty) => {
+        |message| tried(convert::read_request::<$type>(message.get_root::<admin_capnp::$wire::Reader<'_>>()?))
+    };
+}
+
+macro_rules! reply {
+    ($wire:ident, $type:ty) => {
+        |message| tried(convert::read_reply::<$type>(message.get_root::<admin_capnp::$wire::Reader<'_>>()?))
+    };
+}
+
 /// Every struct that is received from another process.
 const DECODERS: &[Decoder] = &[
     |message| tried(convert::HelloRequest::decode(message.get_root::<node_capnp::hello_request::Reader<'_>>()?)),
@@ -47,7 +59,7 @@ const DECODERS: &[Decoder] = &[
     |message| tried(convert::decode_scan_page(message.get_root::<kv_capnp::scan_reply::Reader<'_>>()?)),
     |message| tried(convert::decode_list_query(message.get_root::<kv_capnp::list_request::Reader<'_>>()?)),
     |message| tried(convert::decode_owner_list(message.get_root::<kv_capnp::list_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_status(message.get_root::<kv_capnp::status_reply::Reader<'_>>()?)),
+    |message| tried(convert::read_reply::<convert::Status>(message.get_root::<kv_capnp::status_reply::Reader<'_>>()?)),
     |message| {
         let request = message.get_root::<peer_capnp::peer_request::Reader<'_>>()?;
         tried(convert::decode_peer_operations(request.get_operations()?, BYTES_MAX))
@@ -69,26 +81,25 @@ const DECODERS: &[Decoder] = &[
         let expected = (answers.len() as usize).min(convert::TREE_QUESTIONS_MAX);
         tried(convert::decode_tree_answers(answers, expected))
     },
-    |message| tried(convert::RepairRun::decode(message.get_root::<admin_capnp::repair_run_request::Reader<'_>>()?)),
-    |message| tried(convert::RepairStatus::decode(message.get_root::<admin_capnp::repair_status_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_inspect(message.get_root::<admin_capnp::inspect_request::Reader<'_>>()?)),
-    |message| tried(convert::Inspection::decode(message.get_root::<admin_capnp::inspect_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_reap(message.get_root::<admin_capnp::reap_request::Reader<'_>>()?)),
-    |message| tried(convert::decode_reaped(message.get_root::<admin_capnp::reap_reply::Reader<'_>>()?)),
-    |message| {
-        tried(convert::ReapManyRequest::decode(message.get_root::<admin_capnp::reap_many_request::Reader<'_>>()?))
-    },
-    |message| tried(convert::decode_reapable(message.get_root::<admin_capnp::reap_many_reply::Reader<'_>>()?, 1)),
-    |message| {
-        let request = message.get_root::<admin_capnp::stage_request::Reader<'_>>()?;
-        tried(convert::decode_changes(request.get_changes()?))
-    },
-    |message| tried(convert::StagedPlan::decode(message.get_root::<admin_capnp::plan_reply::Reader<'_>>()?)),
-    |message| tried(convert::CommitRequest::decode(message.get_root::<admin_capnp::commit_request::Reader<'_>>()?)),
-    |message| tried(convert::CommitResult::decode(message.get_root::<admin_capnp::commit_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_history(message.get_root::<admin_capnp::history_reply::Reader<'_>>()?)),
-    |message| tried(convert::Transfers::decode(message.get_root::<admin_capnp::transfers_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_drained(message.get_root::<admin_capnp::drain_reply::Reader<'_>>()?)),
+    request!(repair_run_request, convert::RepairRun),
+    reply!(repair_status_reply, convert::RepairStatus),
+    request!(inspect_request, dynamo::operation::Address),
+    reply!(inspect_reply, convert::Inspection),
+    request!(reap_many_request, convert::ReapManyRequest),
+    reply!(reap_many_reply, Vec<convert::ReapCheck>),
+    request!(stage_request, convert::StageRequest),
+    reply!(plan_reply, convert::StagedPlan),
+    request!(commit_request, convert::CommitRequest),
+    request!(set_bucket_request, convert::SetBucket),
+    reply!(commit_reply, convert::CommitResult),
+    reply!(history_reply, Vec<convert::HistoryEntry>),
+    reply!(transfers_reply, convert::Transfers),
+    reply!(drain_reply, u64),
+    request!(users_request, convert::UsersRequest),
+    reply!(users_reply, convert::Users),
+    request!(clients_request, convert::ClientsRequest),
+    reply!(clients_reply, Vec<convert::ConnectedClient>),
+    reply!(hot_keys_reply, convert::HotKeys),
     |message| tried(convert::decode_delta(message.get_root::<kv_capnp::ring_delta::Reader<'_>>()?)),
     |message| {
         let request = message.get_root::<peer_capnp::move_request::Reader<'_>>()?;
@@ -112,10 +123,10 @@ const DECODERS: &[Decoder] = &[
     |message| tried(convert::StageReply::decode(message.get_root::<peer_capnp::staged_changes_reply::Reader<'_>>()?)),
     |message| tried(convert::SettingsRequest::decode(message.get_root::<peer_capnp::settings_request::Reader<'_>>()?)),
     |message| tried(convert::SettingsReply::decode(message.get_root::<peer_capnp::settings_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_finalized(message.get_root::<admin_capnp::finalize_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_absent(message.get_root::<admin_capnp::overview_request::Reader<'_>>()?)),
-    |message| tried(convert::ClusterOverview::decode(message.get_root::<admin_capnp::overview_reply::Reader<'_>>()?)),
-    |message| tried(convert::decode_forget(message.get_root::<admin_capnp::forget_request::Reader<'_>>()?)),
+    reply!(finalize_reply, dynamo::upgrade::ClusterVersion),
+    request!(overview_request, convert::OverviewRequest),
+    reply!(overview_reply, convert::ClusterOverview),
+    request!(forget_request, dynamo::ident::NodeId),
     |message| tried(convert::decode_audit_request(message.get_root::<peer_capnp::audit_request::Reader<'_>>()?)),
     |message| tried(convert::decode_audit_reply(message.get_root::<peer_capnp::audit_reply::Reader<'_>>()?)),
     |message| tried(convert::decode_json_request(message.get_root::<admin_capnp::json_request::Reader<'_>>()?)),

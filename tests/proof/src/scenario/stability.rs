@@ -117,7 +117,7 @@ async fn see_each_other(client: &Client) -> bool {
 pub(super) async fn ask_to_repair(client: &Client, scrub: bool) -> bool {
     let mut is_by_itself = true;
     for node in nodes(client) {
-        let run = RepairRun { exchange: true, hints: true, scrub };
+        let run = RepairRun { exchange: true, hints: true, scrub, accept_loss: false };
         if let Err(error) = client.node(node).repair(run).await {
             is_by_itself &= error.code() != "unsupported";
         }

@@ -280,7 +280,12 @@ async fn review(host: &NodeHost, layout: &Layout, staged: StagedPlan, intent: In
         Intent::RaceOperator | Intent::RaceBucket => host.world().start_rival(intent),
         Intent::Commit => {}
     }
-    let request = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: host.world().plan.accepts_loss };
+    let request = CommitRequest {
+        epoch: plan.epoch,
+        plan: plan.hash,
+        accept_loss: host.world().plan.accepts_loss,
+        without_acceptors: false,
+    };
     let result = commit::commit(host, request).await;
     host.log(|| format!("commit: {result:?}"));
     host.world().judge_commit(layout, &plan, &result)

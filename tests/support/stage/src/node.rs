@@ -316,7 +316,7 @@ impl kv::Server for Service {
 
     async fn status(self: Rc<Self>, _: kv::StatusParams, mut results: kv::StatusResults) -> capnp::Result<()> {
         let status = Status { name: format!("n{}", self.index.0), state: "serving".to_owned(), ..Status::default() };
-        convert::encode_status(results.get().init_reply(), &status);
+        convert::write_reply(&Ok(status), &ReplyHeader::default(), results.get().init_reply());
         Ok(())
     }
 }

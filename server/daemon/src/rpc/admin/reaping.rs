@@ -7,12 +7,12 @@ use control::reaper;
 use dynamo::{
     hlc,
     layout::View,
-    operation::{ErrorCode, Failure},
+    operation::{Address, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use reports::reap::ReapRequest;
-use schema::convert::{Reap, ReapCheck, ReapManyRequest};
+use schema::convert::{ReapCheck, ReapManyRequest};
 use serde_json::{Value, json};
 use server::process::clock::wall_ms;
 
@@ -43,15 +43,11 @@ impl Admin {
 
     /// Checks whether records can be reaped.
     pub(super) async fn check_reapable(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
-        if many.is_removal {
-            let message = "only audits remove keys; nothing was done. Use `quorate reap` of the current release";
-            return Err(Failure::new(ErrorCode::Unsupported, message));
-        }
         self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;
         let (clock, mut running, mut results) =
-            (hlc::clock_of(wall_ms()), BTreeMap::new(), Vec::with_capacity(many.keys.len()));
-        for some in many.keys.chunks(KEYS_PER_TURN) {
-            let views: Vec<View> = some.iter().map(|reap| self.view(&reap.address)).collect();
+            (hlc::clock_of(wall_ms()), BTreeMap::new(), Vec::with_capacity(many.addresses.len()));
+        for some in many.addresses.chunks(KEYS_PER_TURN) {
+            let views: Vec<View> = some.iter().map(|address| self.view(address)).collect();
             for view in &views {
                 // Keys mostly arrive in partition order.
                 if let Entry::Vacant(unknown) = running.entry(view.prefix) {
@@ -72,22 +68,22 @@ impl Admin {
     }
 
     /// Checks some keys in the store.
-    fn check_keys(&self, keys: &[Reap], views: &[View], clock: u64) -> Result<Vec<ReapCheck>, Failure> {
+    fn check_keys(&self, keys: &[Address], views: &[View], clock: u64) -> Result<Vec<ReapCheck>, Failure> {
         let store = &self.driver.node.store;
-        let question = |(reap, view): (&Reap, &View)| ReplicaRequest {
+        let question = |(address, view): (&Address, &View)| ReplicaRequest {
             view: *view,
-            store_key: reap.address.store_key,
+            store_key: address.store_key,
             action: ReplicaAction::Read,
         };
         let questions: Vec<ReplicaRequest> = keys.iter().zip(views).map(question).collect();
         let mut records = Vec::with_capacity(keys.len());
         store.snapshot().read_all(&questions, &mut records);
-        let check = |((reap, view), found): ((&Reap, &View), ReplicaReply)| {
+        let check = |((address, view), found): ((&Address, &View), ReplicaReply)| {
             let (is_dead, digest) = match found {
                 ReplicaReply::Absent => (true, None),
                 // A former owner's records are removed when it has handed over the partition.
                 _ if !self.owns(*view) => (true, None),
-                ReplicaReply::Record(bytes) => match record::decode(&reap.address.store_key, &bytes) {
+                ReplicaReply::Record(bytes) => match record::decode(&address.store_key, &bytes) {
                     Ok(record) => {
                         let is_dead = record.object.live().all(|version| version.is_expired(clock));
                         (is_dead && record.object.is_settled(), Some(record.digest))
@@ -96,7 +92,7 @@ impl Admin {
                 },
                 _ => (false, None),
             };
-            let is_hinted = !store.hints().hints_for_key(&reap.address.store_key)?.is_empty();
+            let is_hinted = !store.hints().hints_for_key(&address.store_key)?.is_empty();
             Ok(ReapCheck { is_clear: is_dead && !is_hinted, digest })
         };
         keys.iter().zip(views).zip(records).map(check).collect()
