@@ -102,10 +102,7 @@ pub struct Dev {
 impl Dev {
     pub fn run(self) -> Result<Exit, CommandError> {
         client::block_on(async {
-            match self.play.request() {
-                Some(wish) => self.play.send(wish, self.dir.as_deref()).await,
-                None => self.dev().await,
-            }
+            if self.play.is_request() { self.play.send(self.dir.as_deref()).await } else { self.dev().await }
         })
     }
 

@@ -5,8 +5,9 @@
 //!
 //! It cleans up everything when standard input closes, when its parent process is killed, and when it is killed itself.
 
-mod protocol;
+pub(crate) mod protocol;
 mod ring_changes;
+pub(crate) mod session;
 mod shutdown;
 mod watchdog;
 
@@ -24,23 +25,17 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{select, sync::mpsc, task::spawn_blocking};
 
-use self::{
-    protocol::{Command, Request, Split},
-    watchdog::Watchdog,
-};
+use self::{session::Session, watchdog::Watchdog};
 use super::{
     arguments, client,
     dev::arguments_for,
     exit::{CommandError, Exit},
-    local::{ANY_FILESYSTEM, LocalCluster, NODES_MAX, Node, ProcessState, RegionNames, Setup, links::LinkEnd},
+    local::{ANY_FILESYSTEM, LocalCluster, NODES_MAX, RegionNames, Setup},
 };
 
 /// The default settings of every node: one worker and one shard start quickly, are enough for a test's load, and leave
 /// the cores to the test. Settings on the command line override them.
 const SETTINGS: [&str; 2] = ["workers=1", "shards=1"];
-
-/// The maximum size of the log tail in a reply. Replies also give the path of the whole log.
-const LOG_BYTES_MAX: u64 = 1 << 20;
 
 /// Run a cluster for application tests, with fault injection.
 ///
@@ -99,21 +94,21 @@ impl Testkit {
             started = self.start(temporary.as_ref().map(|(folder, _)| folder.path())) => started,
             reason = ending.wait() => return Err(CommandError::new(Exit::Interrupted, reason)),
         };
-        let cluster = match started {
+        let mut cluster = match started {
             Ok(cluster) => cluster,
             Err(error) => {
                 say(json!({ "ready": false, "error": error.message })).await?;
                 return Ok(error.exit);
             }
         };
-        let mut session = Session { cluster, split: None };
+        let mut session = Session::new(&mut cluster);
         say(session.ready()?).await?;
         select! {
-            ended = session.serve(&mut lines) => ended?,
+            ended = serve(&mut session, &mut lines) => ended?,
             _ = ending.wait() => {}
         }
         if temporary.is_none() {
-            session.cluster.stop().await?;
+            cluster.stop().await?;
         }
         Ok(Exit::Done)
     }
@@ -179,174 +174,14 @@ fn temporary() -> Result<(TempDir, Watchdog), CommandError> {
     Ok((folder, guard))
 }
 
-struct Session {
-    cluster: LocalCluster,
-    /// Which nodes can reach each other, while there is a network partition.
-    split: Option<Split>,
-}
-
-impl Session {
-    /// Executes command lines and replies to them, until standard output is closed.
-    async fn serve(&mut self, lines: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), CommandError> {
-        while let Some(line) = lines.recv().await {
-            let names: Vec<String> = self.cluster.nodes().iter().map(|node| node.files.name.clone()).collect();
-            let request = Request::parse(&line, &names);
-            let outcome = match &request.command {
-                Ok(command) => self.execute(command).await.map_err(|error| error.to_string()),
-                Err(why) => Err(why.clone()),
-            };
-            say(match outcome {
-                Ok(more) => request.done(more),
-                Err(why) => request.failed(&why),
-            })
-            .await?;
-        }
-        // The end of the input ends the command elsewhere.
-        std::future::pending().await
+/// Executes command lines and replies to them, until standard output is closed.
+async fn serve(session: &mut Session<'_>, lines: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), CommandError> {
+    while let Some(line) = lines.recv().await {
+        let request = session.parse(&line);
+        say(session.answer(request).await).await?;
     }
-
-    async fn execute(&mut self, command: &Command) -> Result<Value, CommandError> {
-        match command {
-            Command::Kill(nodes) => {
-                self.each_running(nodes)?;
-                nodes.iter().try_for_each(|node| self.cluster.kill(*node))?;
-                self.views(nodes)
-            }
-            Command::Stop(nodes) => {
-                self.each_running(nodes)?;
-                self.stop(nodes).await?;
-                self.views(nodes)
-            }
-            Command::Restart(nodes) => {
-                self.restart(nodes).await?;
-                self.views(nodes)
-            }
-            Command::Pause(nodes) => {
-                self.each_running(nodes)?;
-                for node in nodes {
-                    self.cluster.node(*node).pause().await?;
-                }
-                self.views(nodes)
-            }
-            Command::Resume(nodes) => {
-                self.each_running(nodes)?;
-                nodes.iter().try_for_each(|node| self.cluster.node(*node).resume())?;
-                self.views(nodes)
-            }
-            Command::Partition(split) => {
-                self.cluster.partition(&ends(split));
-                self.split = Some(split.clone());
-                Ok(Value::Null)
-            }
-            Command::CutOff(region) => self.cluster.cut_off(region).map(|()| Value::Null),
-            Command::Heal => {
-                self.cluster.heal();
-                self.split = None;
-                Ok(Value::Null)
-            }
-            Command::Add => {
-                let added = ring_changes::add(&mut self.cluster).await?;
-                self.all_after(Some(added))
-            }
-            Command::Remove(node) => {
-                ring_changes::remove(&mut self.cluster, *node).await?;
-                self.all_after(None)
-            }
-            Command::Replace(node) => {
-                let added = ring_changes::replace(&mut self.cluster, *node).await?;
-                self.all_after(Some(added))
-            }
-            Command::Log(node) => Ok(json!({"log": self.cluster.log_end(*node, LOG_BYTES_MAX)?})),
-            Command::Status => {
-                let mut answer = self.all_after(None)?;
-                if let Some(split) = &self.split {
-                    answer["groups"] = json!(split.groups);
-                    answer["clients"] = json!(split.clients);
-                }
-                Ok(answer)
-            }
-        }
-    }
-
-    /// The state of all nodes, and the number of a node that was added.
-    fn all_after(&mut self, added: Option<usize>) -> Result<Value, CommandError> {
-        let all: Vec<usize> = (0..self.cluster.nodes().len()).collect();
-        let mut answer = self.views(&all)?;
-        answer["regions"] = json!(self.cluster.regions());
-        if let Some(added) = added {
-            answer["node"] = json!(added);
-        }
-        Ok(answer)
-    }
-
-    /// Starts nodes again; those that run are stopped in order first.
-    async fn restart(&mut self, nodes: &[usize]) -> Result<(), CommandError> {
-        self.stop(nodes).await?;
-        nodes.iter().try_for_each(|node| self.cluster.begin_again(*node))?;
-        for node in nodes {
-            self.cluster.wait_until_serving(*node).await?;
-        }
-        Ok(())
-    }
-
-    async fn stop(&mut self, nodes: &[usize]) -> Result<(), CommandError> {
-        nodes.iter().try_for_each(|node| self.cluster.node(*node).terminate())?;
-        for node in nodes {
-            self.cluster.wait_until_ended(*node).await?;
-        }
-        Ok(())
-    }
-
-    /// Returns an error if one of them has exited: then nothing is done to the others either.
-    fn each_running(&mut self, nodes: &[usize]) -> Result<(), CommandError> {
-        for node in nodes {
-            if let ProcessState::Ended(status) = self.cluster.node(*node).state()? {
-                let name = &self.cluster.nodes()[*node].files.name;
-                let message = format!("{name} is not running: it exited ({status}); use restart to start it again");
-                return Err(CommandError::failed(message));
-            }
-        }
-        Ok(())
-    }
-
-    /// The first output line, which reports that the cluster is ready.
-    fn ready(&mut self) -> Result<Value, CommandError> {
-        let mut line = self.all_after(None)?;
-        line["ready"] = true.into();
-        line["version"] = env!("CARGO_PKG_VERSION").into();
-        line["endpoints"] = json!(self.cluster.endpoints());
-        line["url"] = format!("quorate://{}", self.cluster.endpoints().join(",")).into();
-        line["directory"] = json!(self.cluster.directory());
-        Ok(line)
-    }
-
-    fn views(&mut self, nodes: &[usize]) -> Result<Value, CommandError> {
-        let views = nodes.iter().map(|node| self.view(*node)).collect::<Result<Vec<_>, _>>()?;
-        Ok(json!({"nodes": views}))
-    }
-
-    fn view(&mut self, at: usize) -> Result<Value, CommandError> {
-        let (state, ended) = match self.cluster.node(at).state()? {
-            ProcessState::Running => ("running", None),
-            ProcessState::Paused => ("paused", None),
-            ProcessState::Ended(status) => ("ended", Some(status.to_string())),
-        };
-        let Node { files, process, .. } = &self.cluster.nodes()[at];
-        let process = ended.is_none().then(|| process.id());
-        Ok(json!({
-            "node": at, "name": files.name, "address": files.address, "process": process,
-            "state": state, "ended": ended, "data": files.data, "log": files.log,
-        }))
-    }
-}
-
-fn ends(split: &Split) -> Vec<Vec<LinkEnd>> {
-    let groups = split.groups.iter().enumerate();
-    let group = |(number, nodes): (usize, &Vec<usize>)| {
-        let clients = (number == split.clients).then_some(LinkEnd::Clients);
-        nodes.iter().copied().map(LinkEnd::Node).chain(clients).collect()
-    };
-    groups.map(group).collect()
+    // The end of the input ends the command elsewhere.
+    std::future::pending().await
 }
 
 /// Writes a line on another thread: the process that reads may be blocked, and then a signal must still end everything.

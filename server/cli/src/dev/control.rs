@@ -1,14 +1,14 @@
 //! The control socket of `quorate dev`, through which a second invocation asks the one that runs the cluster to start
 //! or kill nodes.
 //!
-//! A request and its reply are one line of JSON each, over a Unix socket. The socket is named after a node's address,
+//! It serves the [testkit's protocol](crate::testkit::protocol) on a Unix socket that is named after a node's address,
 //! so any address of the cluster finds it, and it serves only processes of the same user. The server acts only on
 //! processes that it started itself. Killing a node on request does not shut down the others.
 
 use std::{fs, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use rustix::process::geteuid;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{UnixListener, UnixStream},
@@ -18,11 +18,12 @@ use tokio::{
 
 use crate::{
     exit::{CommandError, Exit},
-    local::{LocalCluster, Node, NodeFiles, system},
+    local::{LocalCluster, system},
+    testkit::{protocol::Command, session::Session},
 };
 
-/// The maximum line length: a request is a command and a name, and a reply lists at most a hundred node addresses.
-const LINE_BYTES_MAX: u64 = 16 << 10;
+/// The maximum line length: a reply describes at most a few hundred nodes.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// How long the other process may take to write its request, which it does at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,47 +34,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of queued requests; further ones wait in the socket's backlog.
 const WAITING_MAX: usize = 8;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "do", deny_unknown_fields)]
-pub(super) enum Request {
-    /// Start another node, which asks to join the ring, replacing an existing node if one is named.
-    Add {
-        replaces: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        region: Option<String>,
-    },
-    /// Kill a node with SIGKILL.
-    Kill {
-        node: String,
-    },
-    Start {
-        node: String,
-    },
-    /// Cut the links between a region and all others.
-    CutOff {
-        region: String,
-    },
-    Heal,
-}
-
-/// What was done, and the state of the cluster afterwards.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reply {
-    pub(super) node: String,
-    pub(super) address: String,
-    /// The node's process id. The process has exited if the request killed it.
-    pub(super) process: u32,
-    /// The addresses of the nodes that run.
-    pub(super) endpoints: Vec<String>,
-    /// The names of the nodes that do not run.
-    pub(super) ended: Vec<String>,
-}
-
-/// A request, and the channel for its reply: what was done, or why nothing was.
+/// A command line, and the channel for its reply.
 #[derive(Debug)]
 pub(super) struct PendingRequest {
-    pub(super) request: Request,
-    pub(super) answer: oneshot::Sender<Result<Reply, String>>,
+    line: Vec<u8>,
+    answer: oneshot::Sender<Value>,
 }
 
 /// The listening side of the socket, in the process that runs the nodes.
@@ -92,7 +57,7 @@ impl Control {
         Ok(control)
     }
 
-    pub(super) fn listen_at(&self, address: SocketAddr) -> Result<(), CommandError> {
+    fn listen_at(&self, address: SocketAddr) -> Result<(), CommandError> {
         let listener = bind(address)
             .map_err(|error| CommandError::failed(format!("can't listen on the control socket: {error}")))?;
         tokio::spawn(serve(listener, self.sender.clone()));
@@ -109,7 +74,7 @@ impl Control {
 }
 
 /// Sends a request to the `quorate dev` that runs a node at one of these addresses.
-pub(super) async fn ask(endpoints: &[String], request: &Request) -> Result<Reply, CommandError> {
+pub(super) async fn ask(endpoints: &[String], request: &Value) -> Result<Value, CommandError> {
     let Some(stream) = connect(endpoints).await else {
         let message = format!("no quorate dev started by this user has a node at {}", endpoints.join(" or "));
         return Err(CommandError::new(Exit::Unavailable, message)
@@ -123,17 +88,19 @@ pub(super) async fn ask(endpoints: &[String], request: &Request) -> Result<Reply
         )
     };
     match answer {
-        Ok(Ok(Ok(done))) => Ok(done),
-        Ok(Ok(Err(refused))) => Err(CommandError::new(Exit::Refused, refused)),
+        Ok(Ok(reply)) => match reply["error"].as_str() {
+            Some(refused) => Err(CommandError::new(Exit::Refused, refused)),
+            None => Ok(reply),
+        },
         Ok(Err(error)) => Err(silent(format!("closed the connection: {error}"))),
         Err(_) => Err(silent(format!("did not respond within {} s", ANSWER_TIMEOUT.as_secs()))),
     }
 }
 
-async fn exchange(stream: UnixStream, request: &Request) -> io::Result<Result<Reply, String>> {
+async fn exchange(stream: UnixStream, request: &Value) -> io::Result<Value> {
     let mut stream = BufReader::new(stream);
     write_line(stream.get_mut(), request).await?;
-    read_line(&mut stream).await
+    Ok(serde_json::from_slice(&read_line(&mut stream).await?)?)
 }
 
 async fn connect(endpoints: &[String]) -> Option<UnixStream> {
@@ -160,24 +127,24 @@ async fn serve(listener: UnixListener, orders: mpsc::Sender<PendingRequest>) {
 
 async fn converse(stream: UnixStream, orders: &mpsc::Sender<PendingRequest>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
-    let request = timeout(REQUEST_TIMEOUT, read_line(&mut stream)).await??;
+    let line = timeout(REQUEST_TIMEOUT, read_line(&mut stream)).await??;
     let (answer, answered) = oneshot::channel();
     let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-    orders.send(PendingRequest { request, answer }).await.map_err(|error| gone(error.to_string()))?;
+    orders.send(PendingRequest { line, answer }).await.map_err(|error| gone(error.to_string()))?;
     let answer = answered.await.map_err(|error| gone(error.to_string()))?;
     write_line(stream.get_mut(), &answer).await
 }
 
-async fn write_line(stream: &mut UnixStream, value: &impl Serialize) -> io::Result<()> {
+async fn write_line(stream: &mut UnixStream, value: &Value) -> io::Result<()> {
     let mut line = serde_json::to_vec(value)?;
     line.push(b'\n');
     stream.write_all(&line).await
 }
 
-async fn read_line<T: DeserializeOwned>(stream: &mut BufReader<UnixStream>) -> io::Result<T> {
+async fn read_line(stream: &mut BufReader<UnixStream>) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
-    Ok(serde_json::from_slice(&line)?)
+    Ok(line)
 }
 
 /// Whether the process at the other end belongs to the same user: any user may connect to such a socket, or create one.
@@ -199,95 +166,35 @@ fn path(address: SocketAddr) -> io::Result<PathBuf> {
 }
 
 pub(super) async fn serve_request(order: PendingRequest, cluster: &mut LocalCluster, control: &Control) {
-    let outcome = execute(&order.request, cluster, control).await.map_err(|error| error.to_string());
+    let mut session = Session::new(cluster);
+    let request = session.parse(&order.line);
+    let command = request.command.clone();
+    let reply = session.answer(request).await;
+    let node = &reply["nodes"][reply["node"].as_u64().unwrap_or(0) as usize];
+    let name = node["name"].as_str().unwrap_or_default();
+    match command.ok().filter(|_| reply["ok"] == true) {
+        Some(Command::Kill(_)) => eprintln!("{name} was killed"),
+        Some(Command::Restart(_)) => eprintln!("{name} is serving again"),
+        Some(Command::CutOff(region)) => eprintln!("{region} is cut off"),
+        Some(Command::Heal) => eprintln!("no region is cut off"),
+        Some(Command::Join { .. }) => {
+            let address = cluster.nodes()[cluster.nodes().len() - 1].files.address;
+            eprintln!("{name} is serving on {address} and has asked to join the ring");
+            control.listen_at(address).unwrap_or_else(|error| eprintln!("{error}"));
+        }
+        _ => {}
+    }
     // The client may have been interrupted: what was done is done.
-    let _ = order.answer.send(outcome);
-}
-
-async fn execute(request: &Request, cluster: &mut LocalCluster, control: &Control) -> Result<Reply, CommandError> {
-    let at = match request {
-        Request::Add { replaces, region } => add(cluster, control, replaces.as_deref(), region.as_deref()).await?,
-        Request::CutOff { region } => {
-            cluster.cut_off(region)?;
-            eprintln!("{region} is cut off");
-            cluster.region(region)?.nodes[0]
-        }
-        Request::Heal => {
-            cluster.heal();
-            eprintln!("no region is cut off");
-            0
-        }
-        Request::Kill { node } => {
-            let at = cluster.position(node)?;
-            let (_, ended) = cluster.census(at)?;
-            if ended.contains(node) {
-                return Err(CommandError::usage(format!("{node} is not running"))
-                    .next(format!("quorate dev --start {node}, or quorate dev --add --replace {node}")));
-            }
-            cluster.kill(at)?;
-            eprintln!("{node} was killed");
-            at
-        }
-        Request::Start { node } => {
-            let at = cluster.position(node)?;
-            let (_, ended) = cluster.census(at)?;
-            if !ended.contains(node) {
-                return Err(CommandError::usage(format!("{node} is already running")));
-            }
-            cluster.start_again(at).await.inspect_err(|_| give_up(cluster, at))?;
-            eprintln!("{node} is serving again");
-            at
-        }
-    };
-    done(cluster, at)
-}
-
-async fn add(
-    cluster: &mut LocalCluster,
-    control: &Control,
-    replaces: Option<&str>,
-    region: Option<&str>,
-) -> Result<usize, CommandError> {
-    let member = match (replaces, region) {
-        (Some(replaced), _) => cluster.position(replaced)?,
-        (None, Some(region)) => cluster.region(region)?.nodes[0],
-        (None, None) => 0,
-    };
-    let (running, _) = cluster.census(member)?;
-    if running.is_empty() {
-        return Err(CommandError::usage("no node is running, so a new node has nothing to join")
-            .next(format!("quorate dev --start {}", cluster.nodes()[member].files.name)));
-    }
-    let at = cluster.nodes().len();
-    let added = cluster.add(&running, replaces).await;
-    added.inspect_err(|_| give_up(cluster, at))?;
-    cluster.wait_for_ring(at).await.inspect_err(|_| give_up(cluster, at))?;
-    let NodeFiles { name, address, .. } = &cluster.nodes()[at].files;
-    eprintln!("{name} is serving on {address} and has asked to join the ring");
-    control.listen_at(*address)?;
-    Ok(at)
-}
-
-/// Kills a node that could not start: left as it is, it would count as one that died, which ends the others.
-fn give_up(cluster: &mut LocalCluster, at: usize) {
-    if at < cluster.nodes().len() {
-        // This fails only if the process has ended already.
-        let _ = cluster.kill(at);
-    }
-}
-
-fn done(cluster: &mut LocalCluster, at: usize) -> Result<Reply, CommandError> {
-    let (endpoints, ended) = cluster.census(at)?;
-    let Node { files, process, .. } = &cluster.nodes()[at];
-    let (node, address) = (files.name.clone(), files.address.to_string());
-    Ok(Reply { node, address, process: process.id(), endpoints, ended })
+    let _ = order.answer.send(reply);
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
 
-    use super::{Control, Exit, Reply, Request, ask};
+    use serde_json::json;
+
+    use super::{Control, Exit, ask};
 
     #[tokio::test]
     async fn what_is_asked_at_any_node_of_a_cluster_is_answered_by_who_runs_it() {
@@ -295,17 +202,17 @@ mod tests {
         let held = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses = [0, 1].map(|at: usize| held[at].local_addr().unwrap());
         let endpoints = ["nonsense".to_owned(), addresses[1].to_string()];
-        let request = Request::Add { replaces: Some("n2".into()), region: None };
+        let request = json!({"do": "heal"});
         assert_eq!(ask(&endpoints, &request).await.unwrap_err().exit, Exit::Unavailable);
 
         let mut control = Control::listen(addresses).unwrap();
-        let done =
-            Reply { node: "n4".into(), address: "a".into(), process: 7, endpoints: vec!["b".into()], ended: vec![] };
-        for answer in [Ok(done.clone()), Err("it does not run".to_owned())] {
+        let done = json!({"ok": true});
+        let refused = json!({"ok": false, "error": "it does not run"});
+        for (reply, answer) in [(done.clone(), Ok(done)), (refused, Err("it does not run".to_owned()))] {
             let (answered, ()) = tokio::join!(ask(&endpoints, &request), async {
                 let order = control.next().await;
-                assert_eq!(order.request, request);
-                order.answer.send(answer.clone()).unwrap();
+                assert_eq!(order.line, format!("{request}\n").as_bytes());
+                order.answer.send(reply).unwrap();
             });
             assert_eq!(answered.map_err(|error| error.message), answer);
         }

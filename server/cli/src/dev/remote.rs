@@ -2,6 +2,7 @@
 //! They change and display the ring with the same commands that an administrator would use.
 
 use std::{
+    io,
     path::Path,
     time::{Duration, Instant},
 };
@@ -10,18 +11,17 @@ use admin::ring::{names::Names, staged_plan::commit_line};
 use clap::Args;
 use daemon::config::Source;
 use dynamo::layout::{Member, MemberState};
+use serde_json::{Value, json};
 
-use super::{
-    arguments_for,
-    control::{self, Reply, Request},
-    this_command,
-};
+use super::{arguments_for, control, this_command};
 use crate::{
     arguments::{ENDPOINT_DEFAULT, Identity},
     client::{self, Change, ClusterConnection, CommitRequest, StagedPlan, sleep},
     exit::{CommandError, Exit},
     output::{self, Output},
-    ring, url,
+    ring,
+    testkit::session::NodeView,
+    url,
 };
 
 /// A running node on this machine answers far sooner.
@@ -81,46 +81,62 @@ pub(super) struct RemoteArguments {
 }
 
 impl RemoteArguments {
-    pub(super) fn request(&self) -> Option<Request> {
-        match (self.add, &self.kill, &self.start) {
-            (true, ..) => Some(Request::Add { replaces: self.replace.clone(), region: self.region.clone() }),
-            (false, Some(node), _) => Some(Request::Kill { node: node.clone() }),
-            (false, None, Some(node)) => Some(Request::Start { node: node.clone() }),
-            (false, None, None) if self.heal => Some(Request::Heal),
-            (false, None, None) => self.cut_off.clone().map(|region| Request::CutOff { region }),
-        }
+    pub(super) fn is_request(&self) -> bool {
+        self.add || self.heal || self.kill.is_some() || self.start.is_some() || self.cut_off.is_some()
     }
 
-    pub(super) async fn send(&self, wish: Request, directory: Option<&Path>) -> Result<Exit, CommandError> {
+    pub(super) async fn send(&self, directory: Option<&Path>) -> Result<Exit, CommandError> {
         let (endpoints, url) = match (directory, url::joined(&self.endpoints)) {
             (Some(directory), _) => (vec![first_address(directory)?], client::Url::default()),
             (None, url) => (url.endpoints.clone(), url),
         };
-        if matches!(wish, Request::Add { .. }) {
+        let ask = async |request: Value| control::ask(&endpoints, &request).await;
+        let nodes = nodes_of(&ask(json!({"do": "status"})).await?)?;
+        let refused = |message: String| CommandError::new(Exit::Refused, message);
+        let find = |name: &str| {
+            nodes
+                .iter()
+                .find(|node| node.name == name)
+                .ok_or_else(|| refused(format!("this cluster has no node {name}")))
+        };
+        if self.add {
             check_access(url::with_endpoints(url.clone(), endpoints.clone()), &self.identity).await?;
+            let joined = nodes_of(&ask(json!({"do": "join", "node": self.replace, "region": self.region})).await?)?;
+            let node = joined.last().ok_or_else(|| CommandError::failed("no node was added"))?;
+            let added = added(node, &joined, self.replace.as_deref(), url, &self.identity).await;
+            return added.map_err(|error| after_start(&node.name, error));
+        } else if let Some(name) = &self.kill {
+            let Some(process) = find(name)?.process else {
+                let next = format!("quorate dev --start {name}, or quorate dev --add --replace {name}");
+                return Err(refused(format!("{name} is not running")).next(next));
+            };
+            ask(json!({"do": "kill", "node": name})).await?;
+            let region = &find(name)?.region;
+            let running = nodes.iter().find(|it| it.region == *region && it.process.is_some() && it.name != *name);
+            killed(name, process, running)?;
+        } else if let Some(name) = &self.start {
+            let NodeView { process: None, address, .. } = find(name)? else {
+                return Err(refused(format!("{name} is already running")));
+            };
+            ask(json!({"do": "restart", "node": name})).await?;
+            output::say!("{name} is serving again on {address} with its existing data")?;
+        } else if let Some(region) = &self.cut_off {
+            ask(json!({"do": "cut_off", "region": region})).await?;
+            let is_inside = |node: &&NodeView| node.region.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(region));
+            let address = nodes.iter().find(is_inside).map(|node| node.address.to_string()).unwrap_or_default();
+            let quorate = this_command();
+            output::say!("{region} is cut off from the other regions; clients still reach it at {address}")?;
+            output::say!("\n# next\n{quorate} region status\n{quorate} dev --heal")?;
+        } else {
+            ask(json!({"do": "heal"})).await?;
+            output::print_line("no region is cut off")?;
         }
-        let done = control::ask(&endpoints, &wish).await?;
-        match wish {
-            Request::Add { replaces, .. } => {
-                added(&done, replaces.as_deref(), url, &self.identity).await.map_err(|error| after_start(&done, error))
-            }
-            Request::Kill { .. } => killed(&done),
-            Request::CutOff { region } => {
-                let quorate = this_command();
-                output::say!("{region} is cut off from the other regions; clients still reach it at {}", done.address)?;
-                output::say!("\n# next\n{quorate} region status\n{quorate} dev --heal")?;
-                Ok(Exit::Done)
-            }
-            Request::Heal => {
-                output::print_line("no region is cut off")?;
-                Ok(Exit::Done)
-            }
-            Request::Start { .. } => {
-                output::say!("{} is serving again on {} with its existing data", done.node, done.address)?;
-                Ok(Exit::Done)
-            }
-        }
+        Ok(Exit::Done)
     }
+}
+
+fn nodes_of(reply: &Value) -> io::Result<Vec<NodeView>> {
+    Ok(serde_json::from_value(reply["nodes"].clone())?)
 }
 
 fn first_address(directory: &Path) -> Result<String, CommandError> {
@@ -148,25 +164,29 @@ async fn check_access(url: client::Url, identity: &Identity) -> Result<(), Comma
 }
 
 /// The cluster's "nothing was done" is true only of its last request.
-fn after_start(done: &Reply, error: CommandError) -> CommandError {
+fn after_start(node: &str, error: CommandError) -> CommandError {
     if error.exit == Exit::Done {
         return error;
     }
     let cause = error.message.replace("; nothing was done", "");
-    let message = format!("{} was started and keeps running, but its join is unfinished: {cause}", done.node);
+    let message = format!("{node} was started and keeps running, but its join is unfinished: {cause}");
     CommandError { message, next: error.next.or_else(|| Some("quorate ring plan".into())), ..error }
 }
 
 /// Shows the plan for a new node, commits it, and waits for the rebalance.
 async fn added(
-    done: &Reply,
+    new: &NodeView,
+    nodes: &[NodeView],
     replaces: Option<&str>,
     url: client::Url,
     identity: &Identity,
 ) -> Result<Exit, CommandError> {
-    let Reply { node, address, .. } = done;
+    let NodeView { name: node, address, region, .. } = new;
+    let (running, ended): (Vec<_>, Vec<_>) =
+        nodes.iter().filter(|it| it.region == *region).partition(|it| it.process.is_some());
+    let endpoints = running.iter().map(|it| it.address.to_string()).collect();
     output::say!("{node} is running on {address} and has asked to join the ring (serve --join)")?;
-    let cluster = arguments_for(url::with_endpoints(url, done.endpoints.clone()), identity.clone());
+    let cluster = arguments_for(url::with_endpoints(url, endpoints), identity.clone());
     let connection = client::connect(&cluster).await?;
     let staging = staged(&connection, node).await?;
     let layout = connection.layout_since(staging.epoch).await;
@@ -180,7 +200,7 @@ async fn added(
         let is_active = |member: &Member| member.name == *name && member.state == MemberState::Active;
         Some(*name) != replaces && layout.members.iter().any(is_active)
     };
-    let missing: Vec<&str> = done.ended.iter().map(String::as_str).filter(is_needed).collect();
+    let missing: Vec<&str> = ended.iter().map(|it| it.name.as_str()).filter(is_needed).collect();
     let timeout = missing.is_empty().then_some(REBALANCE_TIMEOUT);
     output::say!("\n# {}", commit_line(plan))?;
     // Loss of data is never accepted here: an operator has to type that.
@@ -227,11 +247,10 @@ async fn staged(connection: &ClusterConnection, node: &str) -> Result<StagedPlan
 }
 
 /// Prints what to try after a node was killed.
-fn killed(done: &Reply) -> Result<Exit, CommandError> {
-    let Reply { node, process, endpoints, .. } = done;
+fn killed(node: &str, process: u32, running: Option<&NodeView>) -> Result<(), CommandError> {
     output::say!("{node} was killed (SIGKILL to process {process}); its data is still on disk\n\n# next")?;
-    if let Some(endpoint) = endpoints.first() {
-        output::say!("export QUORATE_ENDPOINTS={endpoint}   # a running node")?;
+    if let Some(NodeView { address, .. }) = running {
+        output::say!("export QUORATE_ENDPOINTS={address}   # a running node")?;
     }
     let quorate = this_command();
     let next = [
@@ -243,5 +262,5 @@ fn killed(done: &Reply) -> Result<Exit, CommandError> {
     for (line, meaning) in next {
         output::say!("{:<40}  # {meaning}", format!("{quorate} {line}"))?;
     }
-    Ok(Exit::Done)
+    Ok(())
 }

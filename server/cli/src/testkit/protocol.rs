@@ -1,4 +1,5 @@
-//! Parses and writes the protocol of `quorate testkit`: one JSON object per line, in both directions.
+//! Parses and writes the protocol that controls a local cluster: one JSON object per line, in both directions.
+//! `quorate testkit` serves it on its standard streams, and `quorate dev` on a socket.
 //! `docs/guides/command-line.md` documents it for authors of clients.
 
 use serde::Deserialize;
@@ -8,7 +9,7 @@ use super::shutdown::LINE_BYTES_MAX;
 
 /// A valid command: its nodes exist, and its groups are disjoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Command {
+pub(crate) enum Command {
     Kill(Vec<usize>),
     Stop(Vec<usize>),
     Restart(Vec<usize>),
@@ -18,6 +19,11 @@ pub(super) enum Command {
     CutOff(String),
     Heal,
     Add,
+    /// A new node asks to join a region, or to replace a node. Nothing is committed.
+    Join {
+        replaces: Option<usize>,
+        region: Option<String>,
+    },
     Remove(usize),
     /// A node is killed and its data removed, and a new one replaces it.
     Replace(usize),
@@ -27,17 +33,17 @@ pub(super) enum Command {
 
 /// A network partition: only nodes of the same group reach each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Split {
-    pub(super) groups: Vec<Vec<usize>>,
+pub(crate) struct Split {
+    pub(crate) groups: Vec<Vec<usize>>,
     /// The side of the partition that the clients are on, as a group index.
-    pub(super) clients: usize,
+    pub(crate) clients: usize,
 }
 
 /// A parsed line: the id for the reply, and the command, or what is wrong with the line.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Request {
-    pub(super) id: Value,
-    pub(super) command: Result<Command, String>,
+pub(crate) struct Request {
+    pub(crate) id: Value,
+    pub(crate) command: Result<Command, String>,
 }
 
 #[derive(Deserialize)]
@@ -66,6 +72,7 @@ enum Verb {
     CutOff,
     Heal,
     Add,
+    Join,
     Remove,
     Replace,
     Log,
@@ -82,7 +89,7 @@ enum Name {
 
 impl Request {
     /// Parses a line for a cluster whose nodes have these names.
-    pub(super) fn parse(line: &[u8], names: &[String]) -> Self {
+    pub(crate) fn parse(line: &[u8], names: &[String]) -> Self {
         if line.len() > LINE_BYTES_MAX && !line.ends_with(b"\n") {
             return Self { id: Value::Null, command: Err("the command line is too long".into()) };
         }
@@ -96,21 +103,21 @@ impl Request {
     }
 
     /// The reply to a command that was executed: `answer` is an object, or null.
-    pub(super) fn done(self, mut answer: Value) -> Value {
+    pub(crate) fn done(self, mut answer: Value) -> Value {
         answer["id"] = self.id;
         answer["ok"] = true.into();
         answer
     }
 
-    pub(super) fn failed(self, error: &str) -> Value {
+    pub(crate) fn failed(self, error: &str) -> Value {
         json!({ "id": self.id, "ok": false, "error": error })
     }
 }
 
 fn command(fields: Fields, names: &[String]) -> Result<Command, String> {
     let Fields { verb, node, nodes, groups, clients, region, .. } = fields;
-    if !matches!(verb, Verb::CutOff) && region.is_some() {
-        return Err("region applies only to cut_off".into());
+    if !matches!(verb, Verb::CutOff | Verb::Join) && region.is_some() {
+        return Err("region applies only to cut_off and join".into());
     }
     if !matches!(verb, Verb::Partition) && (groups.is_some() || clients.is_some()) {
         return Err("groups and clients apply only to partition".into());
@@ -128,6 +135,10 @@ fn command(fields: Fields, names: &[String]) -> Result<Command, String> {
         Verb::CutOff => region.map(Command::CutOff).ok_or_else(|| "the command needs a region".into()),
         Verb::Heal => Ok(Command::Heal),
         Verb::Add => Ok(Command::Add),
+        Verb::Join => {
+            let replaces = named.is_some().then(|| one("join", named, names)).transpose()?;
+            Ok(Command::Join { replaces, region })
+        }
         Verb::Remove => one("remove", named, names).map(Command::Remove),
         Verb::Replace => one("replace", named, names).map(Command::Replace),
         Verb::Status => Ok(Command::Status),
@@ -198,6 +209,7 @@ mod tests {
         assert_eq!(parse(r#"{"do":"log","node":"n2"}"#), Ok(Command::Log(1)));
         assert_eq!(parse(r#"{"id":"x","do":"heal"}"#), Ok(Command::Heal));
         assert_eq!(parse(r#"{"do":"add"}"#), Ok(Command::Add));
+        assert_eq!(parse(r#"{"do":"join","node":"n2"}"#), Ok(Command::Join { replaces: Some(1), region: None }));
         assert_eq!(parse(r#"{"do":"remove","node":0}"#), Ok(Command::Remove(0)));
         assert_eq!(parse(r#"{"do":"replace","node":"n2"}"#), Ok(Command::Replace(1)));
     }

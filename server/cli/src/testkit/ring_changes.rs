@@ -1,4 +1,4 @@
-//! Ring changes for `quorate testkit`: adds, removes or replaces a node with the same commands that an administrator
+//! Ring changes in a local cluster: adds, removes or replaces a node with the same commands that an administrator
 //! uses.
 
 use std::{
@@ -10,9 +10,9 @@ use std::{
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::super::{
+use crate::{
     exit::CommandError,
-    local::{LocalCluster, NodeFiles, own_executable},
+    local::{LocalCluster, own_executable},
 };
 
 const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,9 +22,40 @@ const STAGING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of the rebalance. It is short because a test has little data.
 const WAIT_TIMEOUT: &str = "90s";
 
-pub(super) async fn add(cluster: &mut LocalCluster) -> Result<usize, CommandError> {
-    let (through, _) = cluster.census(0)?;
-    let added = cluster.add(&through, None).await?;
+/// Starts a node that asks to join a region, by default the first, or to replace a node. Returns its number.
+pub(super) async fn join(
+    cluster: &mut LocalCluster,
+    replaces: Option<usize>,
+    region: Option<&str>,
+) -> Result<usize, CommandError> {
+    let member = match (replaces, region) {
+        (Some(replaced), _) => replaced,
+        (None, Some(region)) => cluster.region(region)?.nodes[0],
+        (None, None) => 0,
+    };
+    let (through, _) = cluster.census(member)?;
+    if through.is_empty() {
+        return Err(CommandError::usage("no node is running, so a new node has nothing to join; start one first"));
+    }
+    let replaces = replaces.map(|replaced| cluster.nodes()[replaced].files.name.clone());
+    let at = cluster.nodes().len();
+    cluster.add(&through, replaces.as_deref()).await.inspect_err(|_| give_up(cluster, at))?;
+    cluster.wait_for_ring(at).await.inspect_err(|_| give_up(cluster, at))?;
+    Ok(at)
+}
+
+/// Kills a node that could not start: left as it is, it would count as one that died, which ends `quorate dev`.
+pub(super) fn give_up(cluster: &mut LocalCluster, at: usize) {
+    if at < cluster.nodes().len() {
+        // This fails only if the process has ended already.
+        let _ = cluster.kill(at);
+    }
+}
+
+/// Adds a node to the ring, and returns its number.
+pub(super) async fn add(cluster: &mut LocalCluster, replaces: Option<usize>) -> Result<usize, CommandError> {
+    let (through, _) = cluster.census(replaces.unwrap_or(0))?;
+    let added = join(cluster, replaces, None).await?;
     commit(&through, &cluster.nodes()[added].files.name).await?;
     Ok(added)
 }
@@ -43,15 +74,11 @@ pub(super) async fn remove(cluster: &mut LocalCluster, node: usize) -> Result<()
 /// Kills a node, removes its data, and adds a new one in its place; returns the number of the new one.
 pub(super) async fn replace(cluster: &mut LocalCluster, node: usize) -> Result<usize, CommandError> {
     cluster.kill(node)?;
-    let NodeFiles { name, data, .. } = cluster.nodes()[node].files.clone();
-    match fs::remove_dir_all(data) {
+    match fs::remove_dir_all(&cluster.nodes()[node].files.data) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         Ok(()) | Err(_) => {}
     }
-    let (through, _) = cluster.census(node)?;
-    let added = cluster.add(&through, Some(&name)).await?;
-    commit(&through, &cluster.nodes()[added].files.name).await?;
-    Ok(added)
+    add(cluster, Some(node)).await
 }
 
 /// Waits until a change that concerns a node is staged, commits it, and waits for the rebalance.
