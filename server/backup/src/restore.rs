@@ -158,7 +158,7 @@ impl Restore<'_> {
         let due = Cell::new(Instant::now());
         let note = async |ranges: usize| {
             if ranges > start.ranges && Instant::now() >= due.get() {
-                // If this fails, as it does on older nodes, the next attempt merely repeats more.
+                // If this fails, the next attempt merely repeats more.
                 let action = BackupAction::NoteProgress(RestoreProgress { ranges, ..start.clone() });
                 _ = backup::apply(self.connection, &action).await;
                 due.set(Instant::now() + PROGRESS_INTERVAL);

@@ -174,9 +174,7 @@ impl LevelName {
 pub fn bucket_level() -> impl TypedValueParser<Value = Level> {
     EnumValueParser::<LevelName>::new().try_map(|name| match name.consistency() {
         Consistency { level: Some(level), r: ReadQuorum::OfLevel, w: WriteQuorum::OfLevel, .. } => Ok(level),
-        _ => Err(
-            "this level can't be a bucket's default because older clients do not support it; request it on each read or write",
-        ),
+        _ => Err("this level can't be a bucket's default; request it on each read or write"),
     })
 }
 

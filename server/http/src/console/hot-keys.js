@@ -53,7 +53,7 @@ function draw(app) {
 }
 
 /** @param {HotKeys} data */
-function report({ seconds, keys, groups, buckets, missing, outdated }) {
+function report({ seconds, keys, groups, buckets, missing }) {
   /** @type {(title: string, first: Column<HotKey>, rows: HotKey[]) => HTMLElement} */
   const ranking = (title, first, rows) => {
     const most = Math.max(...rows.map(({ reads, writes }) => reads + writes));
@@ -72,7 +72,6 @@ function report({ seconds, keys, groups, buckets, missing, outdated }) {
   };
   return [
     missing.length > 0 && note('warning', `No counts from ${missing.join(', ')}.`),
-    outdated.length > 0 && note('warning', `No groups or lists from ${outdated.join(', ')}: the release is too old.`),
     el(
       'div.charts.rankings',
       {},

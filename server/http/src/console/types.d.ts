@@ -41,7 +41,6 @@ export interface HotKey extends Named {
 export interface HotKeys extends Record<'keys' | 'groups' | 'buckets', HotKey[]> {
   seconds: number;
   missing: string[];
-  outdated: string[];
 }
 
 /** The rates are null if a node of an older release can't provide them. */
