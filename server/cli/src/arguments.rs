@@ -27,7 +27,6 @@ pub struct Cluster {
     /// rest. QUORATE_URL takes precedence over QUORATE_ENDPOINTS.
     #[arg(
         long,
-        alias = "url",
         value_name = "HOST:PORT,…",
         env = "QUORATE_ENDPOINTS",
         default_value = ENDPOINT_DEFAULT,
@@ -150,7 +149,7 @@ pub enum LevelName {
     /// Like quorum, but a read first stores its result on a majority, so no later read returns an older value.
     Atomic,
     /// Like quorum, but a write waits for a majority in every region. Fails if any region is unreachable.
-    #[value(name = "each_quorum", alias = "each-quorum")]
+    #[value(name = "each_quorum")]
     EachQuorum,
     /// Every owner. Fails if any owner is down.
     All,

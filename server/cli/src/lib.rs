@@ -109,7 +109,7 @@ Examples:
     )]
     Ring(ring::Ring),
     /// Link clusters as regions that replicate to each other, and show their lag.
-    #[command(subcommand, alias = "regions")]
+    #[command(subcommand)]
     Region(region::Region),
     /// Let the cluster commit joins, replacements, address changes and leaves by itself.
     #[command(subcommand)]

@@ -19,7 +19,6 @@ pub enum Upgrade {
     Status(Target),
     /// Raise the cluster version. After this, nodes can't roll back to the previous release.
     #[command(
-        alias = "finalise",
         after_help = "Every node must be reachable and running the new release. The command is safe to repeat, and \
             completes an interrupted finalization."
     )]

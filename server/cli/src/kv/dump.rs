@@ -116,7 +116,7 @@ pub struct Dump {
     allow_empty: bool,
 
     /// How long to keep retrying while too few nodes respond.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "60s", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = arguments::duration)]
     wait_timeout: Duration,
 
     #[command(flatten)]
