@@ -82,7 +82,7 @@ pub struct OwnerList {
     pub is_cut: bool,
     /// The number of records that may belong to the group but fail verification on this owner.
     pub unreadable: u32,
-    /// Set for a ranking. Nodes before 0.3.0 list by sort key instead, and omit it.
+    /// Set for a ranking.
     pub standing: Option<ranking::Standing>,
     pub skipped: Option<skip::Skipped>,
 }

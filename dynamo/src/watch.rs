@@ -39,7 +39,7 @@ pub struct StoredChange {
     pub ballot: u64,
     /// Its position in the node's log.
     pub position: u64,
-    /// `None` in a strong bucket, and from nodes before release 0.3.0.
+    /// `None` in a strong bucket.
     pub lineage: Option<Lineage>,
 }
 
@@ -95,7 +95,7 @@ pub struct Page {
     pub departed: Vec<NodeIndex>,
     /// See [`has_primary_moved`].
     pub has_primary_moved: bool,
-    /// See [`replicated_since`]; 0 from nodes before release 0.3.0.
+    /// See [`replicated_since`].
     pub replicated_since: u64,
     /// The newest announcement of a write that the node has not logged.
     pub announcement: Announcement,

@@ -96,7 +96,7 @@ impl Client {
     /// Lists the buckets that have custom properties, eviction or compression, sorted by name. It reads no keys, so
     /// other buckets are not listed.
     pub async fn buckets(&self) -> Result<Vec<BucketInfo>, Error> {
-        on_io_thread(self.own_bucket(), async |client| list(&client).await).await
+        on_io_thread(self, async |client| list(&client).await).await
     }
 
     /// Deletes all keys of a bucket and returns how many there were. Needs the `read` and `write` permissions.
@@ -104,14 +104,13 @@ impl Client {
     /// It is not atomic: keys that are written meanwhile may remain. The client's timeout applies to each step, not to
     /// the whole call. Dropping the future stops it, and it is safe to repeat.
     pub async fn empty_bucket(&self, name: &str) -> Result<u64, Error> {
-        on_io_thread(&self.bucket(name), async |client| empty(&client, client.own_bucket().name(), |_, _| ()).await)
-            .await
+        on_io_thread(&self.bucket(name), async |client| empty(&client, client.name(), |_, _| ()).await).await
     }
 
     /// Like [`Client::empty_bucket`], and then resets the bucket's properties and storage options. A strong bucket stays
     /// strong, and an operator's limits are kept. Needs the `owner` permission.
     pub async fn drop_bucket(&self, name: &str) -> Result<(), Error> {
-        let work = async |client: Self| remove(&client, client.own_bucket().name(), |_, _| ()).await.map(drop);
+        let work = async |client: Self| remove(&client, client.name(), |_, _| ()).await.map(drop);
         on_io_thread(&self.bucket(name), work).await
     }
 }
@@ -168,7 +167,7 @@ impl IntoFuture for EnsureBucket {
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { bucket, wanted } = self;
-        let work = async move |client: Client| ensure(&client, client.own_bucket().name(), wanted).await;
+        let work = async move |client: Client| ensure(&client, client.name(), wanted).await;
         Box::pin(async move { on_io_thread(&bucket, work).await.map(|()| bucket) })
     }
 }
@@ -224,7 +223,7 @@ async fn retrying<T>(client: &Client, mut step: impl AsyncFnMut() -> Result<T, E
 }
 
 fn timeout(client: &Client) -> Duration {
-    client.own_bucket().defaults().timeout.min(deadline::TIMEOUT_MAX)
+    client.defaults().timeout.min(deadline::TIMEOUT_MAX)
 }
 
 fn check_name(name: &str) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 //! threads.
 
 use std::{
+    ops::Deref,
     sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
@@ -15,20 +16,20 @@ use dynamo::{
 use schema::convert::Status;
 
 use crate::{
-    Batch, Bucket, Builder, Completer, Delete, DeleteEntry, Error, Exists, Explanation, Found, Get, IntoBytes, Put,
-    PutEntry, Scan, Stats, Stored, Touch,
+    Bucket, Builder, Completer, Error, Scan, Stats,
     cluster_clock::ClusterClock,
     deadline,
     driver::{Shared, bootstrap},
     handle::Handle,
     request::{Defaults, Request},
-    types,
 };
 
 /// A client for one cluster.
 ///
 /// The client discovers the cluster from any node's address and sends each operation directly to an owner of its key.
 /// Operations submitted while a call to that node is in flight are batched into the next call.
+///
+/// A client dereferences to its default [`Bucket`], so it has every method for keys.
 ///
 /// Clones share all state. The I/O threads exit when the last clone is dropped or [`Client::close`] is called.
 #[derive(Clone)]
@@ -79,89 +80,6 @@ impl Client {
         self.bucket.named(name)
     }
 
-    /// Reads a key in the default bucket. Returns `None` if it has no value.
-    pub fn get(&self, key: impl IntoBytes) -> Get {
-        self.bucket.get(key)
-    }
-
-    /// Writes a value to the default bucket. See [`Bucket::put`].
-    pub fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Put {
-        self.bucket.put(key, value)
-    }
-
-    /// Deletes a key from the default bucket. See [`Bucket::delete`].
-    pub fn delete(&self, key: impl IntoBytes) -> Delete {
-        self.bucket.delete(key)
-    }
-
-    /// Checks whether a key in the default bucket has a value, without transferring the value.
-    pub fn exists(&self, key: impl IntoBytes) -> Exists {
-        self.bucket.exists(key)
-    }
-
-    /// Reads multiple keys in the default bucket and returns one result per key.
-    pub fn get_many<K: IntoBytes>(&self, keys: impl IntoIterator<Item = K>) -> Batch<Option<Found>> {
-        self.bucket.get_many(keys)
-    }
-
-    /// Writes multiple values to the default bucket. See [`Bucket::put_many`].
-    pub fn put_many<E: Into<PutEntry>>(&self, entries: impl IntoIterator<Item = E>) -> Batch<Stored> {
-        self.bucket.put_many(entries)
-    }
-
-    /// Deletes multiple keys from the default bucket. See [`Bucket::delete_many`].
-    pub fn delete_many<E: Into<DeleteEntry>>(&self, entries: impl IntoIterator<Item = E>) -> Batch<Stored> {
-        self.bucket.delete_many(entries)
-    }
-
-    /// Performs a read-modify-write on a key in the default bucket. See [`Bucket::update`].
-    pub async fn update<V: IntoBytes>(
-        &self,
-        key: impl IntoBytes,
-        merge: impl FnMut(&[bytes::Bytes]) -> V,
-    ) -> Result<Stored, Error> {
-        self.bucket.update(key, merge).await
-    }
-
-    /// Performs a read-modify-write that can also delete or keep the value. See [`Bucket::update_with`].
-    pub async fn update_with(
-        &self,
-        key: impl IntoBytes,
-        merge: impl FnMut(&[bytes::Bytes]) -> crate::Merged,
-    ) -> Result<crate::Updated, Error> {
-        self.bucket.update_with(key, merge).await
-    }
-
-    /// Extends the TTL of a key in the default bucket. See [`Bucket::touch`].
-    pub fn touch(&self, key: impl IntoBytes, ttl: Duration) -> Touch {
-        self.bucket.touch(key, ttl)
-    }
-
-    /// Sets, shortens or removes the TTL of a key in the default bucket. See [`Bucket::expire`].
-    pub async fn expire(&self, key: impl IntoBytes, ttl: Option<Duration>) -> Result<bool, Error> {
-        self.bucket.expire(key, ttl).await
-    }
-
-    /// Returns a handle to a counter in the default bucket.
-    pub fn counter(&self, key: impl IntoBytes) -> types::Counter {
-        self.bucket.counter(key)
-    }
-
-    /// Returns a handle to a set in the default bucket.
-    pub fn set(&self, key: impl IntoBytes) -> types::Set {
-        self.bucket.set(key)
-    }
-
-    /// Returns a handle to a map in the default bucket.
-    pub fn map(&self, key: impl IntoBytes) -> types::Map {
-        self.bucket.map(key)
-    }
-
-    /// Scans the keys of the default bucket, in hash order.
-    pub fn scan(&self) -> Scan {
-        self.bucket.scan()
-    }
-
     /// Scans the keys of all buckets, in hash order. This includes the items of groups; see
     /// [`Scanned`](crate::Scanned).
     pub fn scan_all(&self) -> Scan {
@@ -192,12 +110,6 @@ impl Client {
     #[doc(hidden)]
     pub fn cached_ring(&self) -> Arc<Layout> {
         self.shared().layout()
-    }
-
-    /// Returns the partition and owners of a key in the default bucket, and the nodes that would coordinate its
-    /// requests.
-    pub async fn explain(&self, key: impl IntoBytes) -> Result<Explanation, Error> {
-        self.bucket.explain(key).await
     }
 
     /// Returns the client's statistics and its view of each node.
@@ -278,8 +190,12 @@ impl Client {
     pub(crate) fn shared(&self) -> &Shared {
         &self.bucket.handle().shared
     }
+}
 
-    pub(crate) fn own_bucket(&self) -> &Bucket {
+impl Deref for Client {
+    type Target = Bucket;
+
+    fn deref(&self) -> &Bucket {
         &self.bucket
     }
 }

@@ -16,7 +16,7 @@ use dynamo::{ident::KeyName, segment::Segment};
 use futures_util::Stream;
 use tokio::{sync::mpsc, task::spawn_local};
 
-use crate::{Bucket, Client, Error, Found, types::Value};
+use crate::{Bucket, Error, Found, types::Value};
 use task::{Batch, Plan};
 
 /// An item of a [`Feed`].
@@ -88,13 +88,6 @@ impl Bucket {
         let (bucket, segment) = (self.outside(), Segment::WHOLE);
         let plan = Plan { bucket, segment, token: String::new(), existing: true, demand: Arc::default() };
         Feed { plan, batches: None, batch: Batch::default(), has_begun: false, is_asking: false, is_closed: false }
-    }
-}
-
-impl Client {
-    /// Reads the change feed of the default bucket.
-    pub fn changes(&self) -> Feed {
-        self.own_bucket().changes()
     }
 }
 

@@ -16,7 +16,7 @@ use dynamo::{
     layout::Level,
 };
 
-use crate::{Bucket, Client, Error, IntoBytes, List, Session, deadline, list::Part};
+use crate::{Bucket, Error, IntoBytes, List, Session, deadline, list::Part};
 
 /// When counting or trimming, the number of items to list the first time that the owners disagree about which items
 /// exist. Usually they disagree only about the newest.
@@ -49,13 +49,6 @@ impl Bucket {
     /// on the group checks this. Groups do not nest: on a group, this returns another group of the same bucket.
     pub fn group(&self, name: impl IntoBytes) -> Group {
         Group(self.in_group(name.into_bytes()))
-    }
-}
-
-impl Client {
-    /// Returns a handle to a group of the default bucket. See [`Bucket::group`].
-    pub fn group(&self, name: impl IntoBytes) -> Group {
-        self.own_bucket().group(name)
     }
 }
 

@@ -28,7 +28,7 @@
 //!   key has changed since the read.
 //!
 //! Concurrent writes become siblings: [`Found::siblings`] returns more than one value. Merge them and put the result
-//! with that read's context, or let [`Client::update`] do it for you.
+//! with that read's context, or let [`Bucket::update`] do it for you.
 //!
 //! # Errors
 //!

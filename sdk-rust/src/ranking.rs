@@ -13,7 +13,7 @@ use dynamo::{
 };
 
 use crate::{
-    Bucket, Client, Context, Error, Found, Group, IntoBytes, Lookup, PutEntry, Stored, request, submission::Started,
+    Bucket, Context, Error, Found, Group, IntoBytes, Lookup, PutEntry, Stored, request, submission::Started,
     types::Update, update::pause_after,
 };
 pub use pages::RankingPage;
@@ -44,13 +44,6 @@ impl Bucket {
     /// Returns a handle to a ranking, with this handle's defaults. Its name follows the rules of [`Bucket::group`].
     pub fn ranking(&self, name: impl IntoBytes) -> Ranking {
         Ranking(self.group(name))
-    }
-}
-
-impl Client {
-    /// Returns a handle to a ranking of the default bucket.
-    pub fn ranking(&self, name: impl IntoBytes) -> Ranking {
-        self.own_bucket().ranking(name)
     }
 }
 

@@ -125,11 +125,6 @@ impl Bucket {
 }
 
 impl Client {
-    /// Watches the default bucket for changes.
-    pub fn watch(&self) -> Watch {
-        self.own_bucket().watch()
-    }
-
     /// Watches all buckets for changes, including the items of their groups.
     pub fn watch_all(&self) -> Watch {
         self.watch().of_all_buckets(true)

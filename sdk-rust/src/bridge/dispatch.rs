@@ -228,7 +228,7 @@ impl Bucket {
 impl Client {
     /// Returns the bucket that the client's own methods use.
     pub fn default_bucket(&self) -> &Bucket {
-        self.own_bucket()
+        self
     }
 
     /// Whether the client's default level is `each_quorum`, which a handle at `quorum` would turn off.

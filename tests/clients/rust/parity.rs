@@ -171,7 +171,15 @@ fn rust_surface() -> Surface {
     let is_surface = |file: &String| RUST.iter().any(|place| file.starts_with(place)) && !file.contains("/bridge/");
     let sources: Vec<String> = repository::sources().into_iter().filter(is_surface).map(repository::read).collect();
     let of = |kind: &str| sources.iter().flat_map(|text| members(text, kind)).collect();
-    TYPES.iter().map(|(name, kind)| ((*name).to_owned(), of(kind))).collect()
+    let mut surface: Surface = TYPES.iter().map(|(name, kind)| ((*name).to_owned(), of(kind))).collect();
+    // A client dereferences to a bucket, which gives it the methods that borrow.
+    let borrowing = sources.iter().flat_map(|text| {
+        let text = text.replace("(\n        &self", "(&self");
+        let lines = text.lines().filter(|line| !line.starts_with("    pub ") || line.contains("(&self"));
+        members(&lines.collect::<Vec<_>>().join("\n"), "Bucket")
+    });
+    surface.entry("Client".to_owned()).or_default().extend(borrowing);
+    surface
 }
 
 fn members(text: &str, kind: &str) -> BTreeSet<String> {
