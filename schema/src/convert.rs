@@ -52,7 +52,7 @@ pub use failure::{decode_failure, decode_optional_failure, encode_failure, error
 pub use feed::{decode_feed_page, decode_feed_request, encode_feed_page, encode_feed_request};
 pub use header::{ReplyHeader, RequestHeader};
 pub use hello::{HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role, decode_positions, encode_positions};
-pub use json::{JsonMethod, decode_json_reply, decode_json_request, decode_long_json_request, encode_json_reply};
+pub use json::{JsonMethod, decode_json_request};
 pub use layout::{
     LAYOUT_PIECE_BYTES, LayoutPiece, LayoutRequest, STAGED_BYTES_MAX, StageReply, decode_stage, encode_stage,
 };

@@ -83,21 +83,17 @@ impl Client {
 /// macro, because the generated types of requests and replies have no trait in common.
 macro_rules! admin_call {
     ($node:ident, $method:ident, $request:expr) => {{
-        let request = $request;
-        admin_call!($node, $method => convert::read_reply, |wire| convert::write_request(&request, wire))
-    }};
-    ($node:ident, $method:ident => $decode:expr, |$wire:ident| $write:expr) => {{
+        let body = $request;
         let (id, budget) = ($node.id().await?, $node.timeout);
         let call = move |driver: Rc<Driver>| async move {
             let answer = driver.within(budget, async {
                 let mut request = driver.admin(id).await?.$method();
-                let mut $wire = request.get().init_request();
-                driver.header(budget).encode($wire.reborrow().init_header());
-                $write;
+                let mut wire = request.get().init_request();
+                driver.header(budget).encode(wire.reborrow().init_header());
+                convert::write_request(&body, wire);
                 let response = request.send().promise.await.map_err(unanswered)?;
                 let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
-                let decode = $decode;
-                decode(reply).map_err(Error::from_failure)
+                convert::read_reply(reply).map_err(Error::from_failure)
             });
             answer.await
         };
@@ -266,24 +262,19 @@ impl Node {
         admin_call!(self, import_records_request, ImportRequest { epoch, records })
     }
 
-    async fn call_json(&self, method: JsonMethod, json: Vec<u8>) -> Result<Vec<u8>, Error> {
-        macro_rules! call {
-            ($method:ident) => {
-                admin_call!(self, $method => convert::decode_json_reply, |wire| wire.set_json(&json))
-            };
-        }
+    async fn call_json(&self, method: JsonMethod, json: Bytes) -> Result<Bytes, Error> {
         match method {
-            JsonMethod::Backups => call!(backups_request),
-            JsonMethod::Reaping => call!(reaping_request),
-            JsonMethod::Settings => call!(settings_request),
-            JsonMethod::BucketUsage => call!(bucket_usage_request),
-            JsonMethod::DropBucket => call!(drop_bucket_request),
-            JsonMethod::Compact => call!(compact_request),
-            JsonMethod::Autopilot => call!(autopilot_request),
-            JsonMethod::Load => call!(load_request),
-            JsonMethod::Regions => call!(regions_request),
-            JsonMethod::BucketOptions => call!(bucket_options_request),
-            JsonMethod::Diagnose => call!(diagnose_request),
+            JsonMethod::Backups => admin_call!(self, backups_request, json),
+            JsonMethod::Reaping => admin_call!(self, reaping_request, json),
+            JsonMethod::Settings => admin_call!(self, settings_request, json),
+            JsonMethod::BucketUsage => admin_call!(self, bucket_usage_request, json),
+            JsonMethod::DropBucket => admin_call!(self, drop_bucket_request, json),
+            JsonMethod::Compact => admin_call!(self, compact_request, json),
+            JsonMethod::Autopilot => admin_call!(self, autopilot_request, json),
+            JsonMethod::Load => admin_call!(self, load_request, json),
+            JsonMethod::Regions => admin_call!(self, regions_request, json),
+            JsonMethod::BucketOptions => admin_call!(self, bucket_options_request, json),
+            JsonMethod::Diagnose => admin_call!(self, diagnose_request, json),
         }
     }
 
@@ -295,7 +286,7 @@ impl Node {
         request: &impl Serialize,
     ) -> Result<Reply, Error> {
         let malformed = |error: serde_json::Error| Error::internal(format!("{method:?}: malformed JSON ({error})"));
-        let reply = self.call_json(method, serde_json::to_vec(request).map_err(malformed)?).await?;
+        let reply = self.call_json(method, serde_json::to_vec(request).map_err(malformed)?.into()).await?;
         serde_json::from_slice(&reply).map_err(malformed)
     }
 

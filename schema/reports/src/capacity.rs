@@ -24,7 +24,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Decodes the status counters. Returns `None` for releases up to 0.2.0, which do not report capacity.
+    /// Decodes the status counters. Returns `None` if one is missing.
     pub fn from_counters(counters: &[Counter]) -> Option<Self> {
         let [used, capacity, percent, free, low, full] =
             COUNTERS.map(|(name, _)| counters.iter().find(|counter| counter.name == name).map(|counter| counter.value));

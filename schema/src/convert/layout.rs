@@ -12,6 +12,7 @@ use dynamo::{
 use super::{
     BATCH_BYTES_MAX, ReplyHeader, RequestHeader, bounded_data, check_limit, decode_fixed, decode_optional_failure,
     encode_failure, invalid, list_length, malformed,
+    mapping::{AtMost, map_fields},
 };
 use crate::peer_capnp as wire;
 
@@ -88,37 +89,14 @@ impl LayoutRequest {
     }
 }
 
+map_fields! { LayoutPiece: epoch, newest, total, is_delta, bytes = AtMost("bytes", LAYOUT_PIECE_BYTES) }
+
 impl LayoutPiece {
     /// The bytes from `offset` on that fit into one reply.
     pub fn cut(bytes: &Bytes, offset: u64) -> Bytes {
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
         let to = bytes.len().min(from.saturating_add(LAYOUT_PIECE_BYTES));
         bytes.slice(from..to)
-    }
-
-    pub fn encode(result: &Result<Self, Failure>, header: &ReplyHeader, mut wire: wire::layout_reply::Builder<'_>) {
-        header.encode(wire.reborrow().init_header());
-        match result {
-            Ok(piece) => {
-                wire.set_epoch(piece.epoch);
-                wire.set_newest(piece.newest);
-                wire.set_total(piece.total);
-                wire.set_is_delta(piece.is_delta);
-                wire.set_bytes(&piece.bytes);
-            }
-            Err(failure) => encode_failure(wire.init_error(), failure),
-        }
-    }
-
-    pub fn decode(wire: wire::layout_reply::Reader<'_>) -> Result<Self, Failure> {
-        decode_optional_failure(wire.has_error(), wire.get_error())?;
-        Ok(Self {
-            epoch: wire.get_epoch(),
-            newest: wire.get_newest(),
-            total: wire.get_total(),
-            is_delta: wire.get_is_delta(),
-            bytes: bounded_data("bytes", wire.get_bytes(), LAYOUT_PIECE_BYTES)?,
-        })
     }
 }
 

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// The name of the status counter that holds the node's cluster version. Nodes of release 0.1.0 lack it.
+/// The name of the status counter that holds the node's cluster version.
 pub const COUNTER_CLUSTER: &str = "cluster_version";
 
 /// Maximum number of keys per page. With keys of the maximum length, a page takes 1 MiB.
@@ -146,6 +146,28 @@ pub struct Counter {
 
 /// Followed by a bucket's name.
 const UNCONFIRMED_STRONG: &str = "unconfirmed_strong_bucket:";
+
+impl wire::WarningCode {
+    /// The name in output and in the manual: that in the schema, in snake case.
+    pub fn name(self) -> String {
+        let mut name = String::new();
+        for letter in format!("{self:?}").chars() {
+            if letter.is_ascii_uppercase() && !name.is_empty() {
+                name.push('_');
+            }
+            name.push(letter.to_ascii_lowercase());
+        }
+        name
+    }
+
+    pub fn warning(self, text: impl Into<String>) -> Warning {
+        self.warning_about("", text)
+    }
+
+    pub fn warning_about(self, node: &str, text: impl Into<String>) -> Warning {
+        Warning { code: self, node: node.to_owned(), text: text.into() }
+    }
+}
 
 impl Status {
     /// Adds the buckets that have become strong without the confirmation of every member.

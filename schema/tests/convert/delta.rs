@@ -209,9 +209,9 @@ fn questions_for_a_layout_and_its_pieces_arrive_as_they_were_sent() {
             let piece = LayoutPiece { epoch: 5, newest: 6, total, is_delta, bytes };
             let mut message = Builder::new_default();
             let wire = message.init_root::<layout_reply::Builder<'_>>();
-            LayoutPiece::encode(&Ok(piece.clone()), &Default::default(), wire);
+            schema::convert::write_reply(&Ok(piece.clone()), &Default::default(), wire);
             let wire = message.get_root_as_reader::<layout_reply::Reader<'_>>().unwrap();
-            assert_eq!(LayoutPiece::decode(wire), Ok(piece));
+            assert_eq!(schema::convert::read_reply(wire), Ok(piece));
         }
     }
 }

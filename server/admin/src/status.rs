@@ -19,7 +19,7 @@ use futures_util::future::join3;
 use health::OwnerCoverage;
 use isolation::Isolation;
 use quorate::buckets::options_at;
-use reports::{capacity::Capacity, release, upgrade::UpgradeState, warnings::WarningCode};
+use reports::{capacity::Capacity, release, upgrade::UpgradeState, warnings::Code};
 use serde_json::{Value, json};
 
 use crate::{
@@ -172,7 +172,7 @@ pub fn capacity(node: &NodeStatus) -> Option<Capacity> {
 
 /// The names of the nodes that reaping is waiting for, according to any node.
 pub fn reaping_waits_for(nodes: &[NodeStatus]) -> Vec<String> {
-    let blocked = nodes.iter().flat_map(|node| &node.warnings).filter(|it| it.code == WarningCode::ReapingBlocked);
+    let blocked = nodes.iter().flat_map(|node| &node.warnings).filter(|it| it.code == Code::ReapingBlocked);
     let names: BTreeSet<&str> = blocked.map(|warning| warning.node.as_str()).collect();
     names.into_iter().map(str::to_owned).collect()
 }
@@ -236,7 +236,7 @@ fn node_as_json(node: &NodeStatus) -> Value {
             "connections": answer.connections,
             "warnings": answer.warnings,
             "coded_warnings": warnings::of_node_as_json(node),
-            "unreachable_warnings": node.warnings.iter().filter(|it| it.code == WarningCode::PeerUnreachable)
+            "unreachable_warnings": node.warnings.iter().filter(|it| it.code == Code::PeerUnreachable)
                 .map(|it| json!({"node": it.node, "text": it.text})).collect::<Vec<_>>(),
             "unreadable": node.repair.as_ref().map(|repair| repair.unreadable),
             "throttle": node.repair.as_ref().map(|repair| repair.throttle),

@@ -66,7 +66,7 @@ pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_
     let problem = match (known, change.remove_tokens.iter().find(|token| !has_token(token))) {
         (Some(_), _) if is_new => format!("user {name} already exists"),
         (None, _) if !is_new => format!("there is no user {name}"),
-        // Nodes refuse this too, except those of earlier releases.
+        // Nodes refuse this too, but do not suggest a next step.
         (Some(_), _) if change.is_removal && users.len() == 1 => AccessError::LastUser.to_string(),
         (Some(_), Some(token)) => format!("user {name} has no token {token}"),
         _ => match known.and_then(|user| futile_revocation(user, change)) {

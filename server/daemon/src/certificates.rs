@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use reports::warnings::{Code, CodedWarning};
+use reports::warnings::{Code, Warning};
 use server::config::Config;
 use wire::{Certificate, DefectKind, Tls};
 
@@ -48,7 +48,7 @@ pub fn check(config: &Config) -> Findings {
 }
 
 /// The warnings of a running node.
-pub(crate) fn warnings(tls: &Tls) -> Vec<CodedWarning> {
+pub(crate) fn warnings(tls: &Tls) -> Vec<Warning> {
     let chain = tls.chain();
     let mut warnings = Vec::from_iter(tls.defects().iter().map(|it| Code::CertificateInvalid.warning(it.to_string())));
     warnings.extend(expired_cas(&chain).into_iter().map(|text| Code::CaExpired.warning(text)));
@@ -66,7 +66,7 @@ pub(crate) fn warnings(tls: &Tls) -> Vec<CodedWarning> {
 /// Logs each new warning, because `status` can't reach a node whose certificate is rejected. Never returns.
 /// `peer_address` returns the advertised address if the node has peers.
 pub(crate) async fn monitor(tls: &Tls, peer_address: impl Fn() -> Option<String>) {
-    let mut logged: Vec<CodedWarning> = Vec::new();
+    let mut logged: Vec<Warning> = Vec::new();
     loop {
         tls.set_peer_address(peer_address());
         let current = warnings(tls);

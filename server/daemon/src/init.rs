@@ -19,7 +19,7 @@ use std::{
 use dynamo::operation::{ErrorCode, Failure};
 use futures_util::future::join_all;
 use reports::{autopilot::AutopilotAction, names::list};
-use schema::{convert::decode_json_reply, node_capnp::node};
+use schema::{convert::read_reply, node_capnp::node};
 use server::{config::Secret, peer::connecting::CloseOnDrop};
 use tokio::time::{sleep, timeout};
 use wire::{Resolver, Tls};
@@ -211,7 +211,8 @@ impl Init {
                 }
                 response => response.map_err(|error| unanswered(error.to_string()))?,
             };
-            let json = decode_json_reply(response.get().and_then(|results| results.get_reply()).map_err(unavailable)?)?;
+            let json: bytes::Bytes =
+                read_reply(response.get().and_then(|results| results.get_reply()).map_err(unavailable)?)?;
             serde_json::from_slice(&json).map_err(malformed)
         };
         Resolver::global().prefetch([address]).await;

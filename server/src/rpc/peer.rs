@@ -30,7 +30,7 @@ use schema::{
         SettingsRequest, StageReply, TREE_KEYS_MAX, TraceContext, decode_audit_request, decode_move_questions,
         decode_peer_operations, decode_stage, decode_tree_questions, encode_audit_reply, encode_ballot_answer,
         encode_failure, encode_move_answers, encode_peer_results, encode_positions, encode_tree_answers,
-        move_answer_bytes, peer_operation_bytes, tree_answer_keys,
+        move_answer_bytes, peer_operation_bytes, tree_answer_keys, write_reply,
     },
     peer_capnp::{layout_request, move_request, peer, peer_request, tree_request},
 };
@@ -339,7 +339,7 @@ impl peer::Server for Peer {
     async fn layout(self: Rc<Self>, params: peer::LayoutParams, mut wire: peer::LayoutResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let piece = self.piece(params.get()?.get_request()?);
-        LayoutPiece::encode(&piece, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
+        write_reply(&piece, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     staging::Change,
 };
-use reports::{backup::RESTORING, names::list, warnings::WarningCode};
+use reports::{backup::RESTORING, names::list, warnings::Code};
 use serde_json::{Value, json};
 
 use super::{capacity, isolation::Isolation};
@@ -120,7 +120,7 @@ impl Missing<'_> {
 
     /// Which operations fail now, and what to do about it.
     fn outage(&self) -> Option<String> {
-        if self.nodes.iter().flat_map(|node| &node.warnings).any(|warning| warning.code == WarningCode::Restoring) {
+        if self.nodes.iter().flat_map(|node| &node.warnings).any(|warning| warning.code == Code::Restoring) {
             return Some(RESTORING.to_owned());
         }
         let OwnerCoverage { away, writes, clients, .. } = self.losses;
@@ -208,7 +208,7 @@ impl Missing<'_> {
                 list(&drained)
             ));
         }
-        let is_slow = |node: &&NodeStatus| node.warnings.iter().any(|warning| warning.code == WarningCode::SlowDisk);
+        let is_slow = |node: &&NodeStatus| node.warnings.iter().any(|warning| warning.code == Code::SlowDisk);
         let slow = names(self.nodes.iter().filter(is_slow));
         (!slow.is_empty()).then(|| {
             format!(
@@ -381,7 +381,7 @@ mod tests {
         operation::{ErrorCode, Failure},
         staging::Change,
     };
-    use reports::warnings::{WarningCode, coded};
+    use reports::warnings::Code;
 
     use super::{Health, OwnerCoverage, QuorumCoverage, RESTORING, Risk};
     use crate::client::{Error, NodeStatus};
@@ -407,12 +407,12 @@ mod tests {
     fn rewording_a_warning_changes_no_verdict() {
         for text in ["reworded", RESTORING, "this node's disk is slow", "reaping is waiting for n3: why"] {
             for (code, risk, awaited) in [
-                (WarningCode::Restoring, Risk::Outage, ""),
-                (WarningCode::SlowDisk, Risk::Degraded, ""),
-                (WarningCode::ReapingBlocked, Risk::Nothing, "n2"),
-                (WarningCode::Other, Risk::Nothing, ""),
+                (Code::Restoring, Risk::Outage, ""),
+                (Code::SlowDisk, Risk::Degraded, ""),
+                (Code::ReapingBlocked, Risk::Nothing, "n2"),
+                (Code::Other, Risk::Nothing, ""),
             ] {
-                let nodes = [NodeStatus { warnings: vec![coded(code, "n2", text.into())], ..node("serving") }];
+                let nodes = [NodeStatus { warnings: vec![code.warning_about("n2", text)], ..node("serving") }];
                 let health = Health::new(&Layout::round_robin(1, 8, 3), &nodes, &OwnerCoverage::default(), None, &[]);
                 assert_eq!((health.risk, &*crate::status::reaping_waits_for(&nodes).concat()), (risk, awaited));
             }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 
 use reports::{
     names::list,
-    warnings::{Code, CodedWarning, Warning, WarningCode},
+    warnings::{Code, Warning},
 };
 use serde_json::{Value, json};
 
@@ -15,8 +15,7 @@ use crate::{client::NodeStatus, format};
 /// A warning as the command shows it.
 #[derive(Debug)]
 pub struct Finding {
-    /// `None` only for a warning from a node of another release.
-    code: Option<Code>,
+    code: Code,
     /// The node that the warning is about, unless that is the reporting node.
     node: String,
     text: String,
@@ -27,13 +26,8 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(super) fn new(label: &str, CodedWarning { code, node, text }: CodedWarning) -> Self {
-        Self { code: Some(code), node, text, reporters: Vec::new(), label: label.to_owned() }
-    }
-
-    fn reported(Warning { code, node, text }: &Warning) -> Self {
-        let (code, node, text) = (Code::from_wire(*code), node.clone(), text.clone());
-        Self { code, node, text, reporters: Vec::new(), label: String::new() }
+    pub(super) fn new(label: &str, Warning { code, node, text }: Warning) -> Self {
+        Self { code, node, text, reporters: Vec::new(), label: label.to_owned() }
     }
 
     /// Formats the warning without its code, for warnings that end with a command to copy.
@@ -43,7 +37,7 @@ impl Finding {
 
     pub(super) fn as_json(&self) -> Value {
         json!({
-            "code": self.code.map_or("other", Code::name),
+            "code": self.code.name(),
             "node": Some(&self.node).filter(|node| !node.is_empty()),
             "text": self.text,
             "reported_by": self.reporters,
@@ -54,7 +48,7 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.without_code())?;
-        self.code.map_or(Ok(()), |code| write!(formatter, " [{}]", code.name()))
+        if self.code == Code::Other { Ok(()) } else { write!(formatter, " [{}]", self.code.name()) }
     }
 }
 
@@ -64,7 +58,8 @@ pub fn of_clock(offset: &ClockOffset) -> Finding {
 
 /// The entries of a node's `warnings` with their codes, as JSON.
 pub(super) fn of_node_as_json(node: &NodeStatus) -> Value {
-    let finding = |warning: &Warning| Finding { reporters: vec![node.name.clone()], ..Finding::reported(warning) };
+    let finding =
+        |warning: &Warning| Finding { reporters: vec![node.name.clone()], ..Finding::new("", warning.clone()) };
     node.warnings.iter().map(|warning| finding(warning).as_json()).collect()
 }
 
@@ -83,10 +78,13 @@ fn reported(nodes: &[NodeStatus]) -> Vec<Finding> {
     let silent = nodes.iter().filter(|node| node.answer.is_err());
     let silent: BTreeSet<&String> = silent.map(|node| &node.name).collect();
     // If a node does not answer here either, a peer's warning about it repeats the same fact.
-    let is_new = |warning: &&Warning| warning.code != WarningCode::PeerUnreachable || !silent.contains(&warning.node);
+    let is_new = |warning: &&Warning| warning.code != Code::PeerUnreachable || !silent.contains(&warning.node);
     let mut findings: Vec<Finding> = Vec::new();
     for node in nodes {
-        for finding in unreadable(node).into_iter().chain(node.warnings.iter().filter(is_new).map(Finding::reported)) {
+        for finding in unreadable(node)
+            .into_iter()
+            .chain(node.warnings.iter().filter(is_new).map(|it| Finding::new("", it.clone())))
+        {
             match findings.iter_mut().find(|known| known.text == finding.text) {
                 Some(known) => known.reporters.push(node.name.clone()),
                 None => findings.push(Finding { reporters: vec![node.name.clone()], ..finding }),
@@ -136,9 +134,8 @@ mod tests {
         layout::NodeIndex,
         operation::{ErrorCode, Failure},
     };
-    use reports::warnings::coded;
 
-    use super::{Code, Finding, WarningCode, findings, json};
+    use super::{Code, Finding, findings, json};
     use crate::client::{Error, NodeStatus, StatusAnswer};
 
     fn of(nodes: &[NodeStatus]) -> Vec<String> {
@@ -151,7 +148,7 @@ mod tests {
             name: format!("n{number}"),
             address: String::new(),
             answer: Ok(StatusAnswer::default()),
-            warnings: warnings.iter().map(|&text| coded(WarningCode::Other, "", text.to_owned())).collect(),
+            warnings: warnings.iter().map(|&text| Code::Other.warning_about("", text.to_owned())).collect(),
             repair: None,
         }
     }
@@ -160,7 +157,7 @@ mod tests {
     fn that_a_node_does_not_answer_is_not_repeated_by_its_peers() {
         let answer = Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, "no answer")));
         let mut peer = node(1, &["own"]);
-        peer.warnings.push(coded(WarningCode::PeerUnreachable, "n9", "node n9 is down".to_owned()));
+        peer.warnings.push(Code::PeerUnreachable.warning_about("n9", "node n9 is down".to_owned()));
         let texts = of(&[peer, NodeStatus { answer, ..node(9, &[]) }]);
         assert_eq!(texts.len(), 2, "{texts:?}");
         assert!(texts[0].starts_with("n9 is not responding: ") && texts[1] == "warning: n1: own", "{texts:?}");
@@ -170,7 +167,7 @@ mod tests {
     fn a_line_ends_with_its_code_if_it_has_one() {
         let mut nodes = [node(1, &["own"]), node(2, &[])];
         for node in &mut nodes {
-            node.warnings.insert(0, Code::SlowDisk.warning("common").into());
+            node.warnings.insert(0, Code::SlowDisk.warning("common"));
         }
         let lines = Vec::from_iter(findings(&nodes).iter().map(ToString::to_string));
         assert_eq!(lines, ["warning: n1 and n2: common [slow_disk]", "warning: n1: own"]);

@@ -15,8 +15,7 @@ use futures_util::future::join_all;
 use reports::autopilot::NodeReport;
 use schema::convert::{
     BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
-    decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure, encode_audit_request,
-    encode_stage,
+    decode_audit_reply, decode_ballot_answer, decode_optional_failure, encode_audit_request, encode_stage, read_reply,
 };
 use server::{
     membership::fetching::Source,
@@ -84,7 +83,7 @@ impl NodeHost {
         question.encode(&self.header(), request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
-        LayoutPiece::decode(reply)
+        read_reply(reply)
     }
 
     pub(crate) fn layout_source<'a>(
@@ -166,8 +165,8 @@ impl Peers for NodeHost {
         let mut request = connection.admin.as_ref().map_err(|error| self.lost(to, error))?.autopilot_request();
         request.get().init_request().set_json(b"null");
         let reply = self.reply(to, request.send().promise).await?;
-        let json =
-            decode_json_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)?;
+        let json: bytes::Bytes =
+            read_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)?;
         serde_json::from_slice(&json).map_err(|error| unanswered(to, &error.to_string()))
     }
 

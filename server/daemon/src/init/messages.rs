@@ -9,7 +9,7 @@ use dynamo::{
 use reports::autopilot::AutopilotAction;
 use schema::{
     admin_capnp::json_reply,
-    convert::{ReplyHeader, encode_json_reply},
+    convert::{ReplyHeader, write_reply},
 };
 use serde::{Deserialize, Serialize};
 use server::config::Secret;
@@ -96,7 +96,7 @@ impl Request {
 impl Reply {
     pub(crate) fn encode(reply: Result<Self, Failure>, wire: json_reply::Builder<'_>) {
         let json = reply.and_then(|reply| serde_json::to_vec(&reply).map_err(malformed));
-        encode_json_reply(&json, &ReplyHeader::default(), wire);
+        write_reply(&json.map(bytes::Bytes::from), &ReplyHeader::default(), wire);
     }
 }
 

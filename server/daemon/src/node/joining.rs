@@ -13,7 +13,7 @@ use dynamo::{
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
-    convert::{HelloReply, LayoutPiece, LayoutRequest, RequestHeader},
+    convert::{HelloReply, LayoutPiece, LayoutRequest, RequestHeader, read_reply},
     peer_capnp::peer,
 };
 use server::{
@@ -258,7 +258,7 @@ async fn piece(peer: &peer::Client, question: LayoutRequest) -> Result<LayoutPie
     question.encode(&RequestHeader::default(), request.get().init_request());
     let response = request.send().promise.await.map_err(transient)?;
     let reply = response.get().and_then(|response| response.get_reply()).map_err(transient)?;
-    LayoutPiece::decode(reply).map_err(refused)
+    read_reply(reply).map_err(refused)
 }
 
 fn transient(error: impl ToString) -> JoinError {

@@ -12,6 +12,7 @@ mod settings;
 
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
+use bytes::Bytes;
 use capnp::Error;
 use control::ring::{buckets, commit, descriptions, overview, plan, rollout};
 use dynamo::{
@@ -30,8 +31,8 @@ use schema::{
     convert::{
         ClientsRequest, CommitRequest, CommitResult, ConnectedClient, ExportPage, ExportRequest, INSPECT_BYTES_MAX,
         ImportRequest, InspectedRecord, Inspection, LIST_MAX, OverviewRequest, ReapManyRequest, RepairRun,
-        RepairStatus, ReplyHeader, SetBucket, StageRequest, Users, UsersRequest, decode_json_request,
-        decode_long_json_request, encode_json_reply, read_request, write_reply,
+        RepairStatus, ReplyHeader, SetBucket, StageRequest, Users, UsersRequest, decode_json_request, read_request,
+        write_reply,
     },
 };
 use server::{
@@ -211,7 +212,7 @@ impl Admin {
     /// The hints that this node keeps for the key.
     fn hints(&self, address: &Address) -> Result<Vec<(NodeId, InspectedRecord)>, Failure> {
         let kept = self.driver.node.store.hints().hints_for_key(&address.store_key)?;
-        let verified = |record: bytes::Bytes| match record::verify(&address.store_key, &record) {
+        let verified = |record: Bytes| match record::verify(&address.store_key, &record) {
             Ok(_) => InspectedRecord::Record(record::without_guard(&address.store_key, record)),
             Err(_) => InspectedRecord::Corrupt,
         };
@@ -308,13 +309,13 @@ macro_rules! json_methods {
     ($($method:ident($params:ident, $results:ident): $decode:ident => $($handler:ident).+,)+) => {$(
         async fn $method(self: Rc<Self>, params: admin::$params, mut wire: admin::$results) -> Result<(), Error> {
             let arrival = Arrival::now(&self.driver);
-            let json = arrival.lifecycle().check_serving().and($decode(params.get()?.get_request()?));
+            let json: Result<Bytes, _> = arrival.lifecycle().check_serving().and($decode(params.get()?.get_request()?));
             let reply = async {
                 let request = serde_json::from_slice(&json?).map_err(invalid_json)?;
                 serde_json::to_vec(&self.$($handler).+(request).await?)
                     .map_err(|error| Failure::with_message(ErrorCode::Internal, error.to_string()))
             };
-            encode_json_reply(&reply.await, &self.header(&arrival), wire.get().init_reply());
+            write_reply(&reply.await.map(Bytes::from), &self.header(&arrival), wire.get().init_reply());
             Ok(())
         }
     )+};
@@ -341,7 +342,8 @@ macro_rules! methods {
 impl admin::Server for Admin {
     json_methods! {
         autopilot(AutopilotParams, AutopilotResults): decode_json_request => answer_autopilot,
-        backups(BackupsParams, BackupsResults): decode_long_json_request => answer_backups,
+        // A request may contain the whole user table, so only the frame size limits it.
+        backups(BackupsParams, BackupsResults): read_request => answer_backups,
         bucket_options(BucketOptionsParams, BucketOptionsResults): decode_json_request => answer_bucket_options,
         bucket_usage(BucketUsageParams, BucketUsageResults): decode_json_request => buckets.count,
         compact(CompactParams, CompactResults): decode_json_request => answer_compact,

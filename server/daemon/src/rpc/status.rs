@@ -10,7 +10,6 @@ use reports::{
     capacity::Capacity,
     release,
     upgrade::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED},
-    warnings::Warning,
 };
 use schema::{
     convert::{Counter, ReplyHeader, Status, write_reply},
@@ -37,7 +36,7 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, wire: status_reply::
     counters.extend(reap_counters(node));
     counters.extend(version_counters(node.membership.own_versions()));
     counters.push(counter("authentication_off", node.access.is_open().into(), "1 if the cluster has no users"));
-    let warnings = Vec::from_iter(warnings::of(node, &known, &store, &hints, &peers).into_iter().map(Warning::from));
+    let warnings = warnings::of(node, &known, &store, &hints, &peers);
     let status = Status {
         node: node.membership.me().map_or(u16::MAX, |me| me.0),
         name: node.config.name.clone(),

@@ -118,7 +118,9 @@ const DECODERS: &[Decoder] = &[
     },
     |message| tried(convert::decode_ballot_answer(message.get_root::<peer_capnp::ballot_reply::Reader<'_>>()?)),
     |message| tried(convert::LayoutRequest::decode(message.get_root::<peer_capnp::layout_request::Reader<'_>>()?)),
-    |message| tried(convert::LayoutPiece::decode(message.get_root::<peer_capnp::layout_reply::Reader<'_>>()?)),
+    |message| {
+        tried(convert::read_reply::<convert::LayoutPiece>(message.get_root::<peer_capnp::layout_reply::Reader<'_>>()?))
+    },
     |message| tried(convert::decode_stage(message.get_root::<peer_capnp::staged_changes_request::Reader<'_>>()?)),
     |message| tried(convert::StageReply::decode(message.get_root::<peer_capnp::staged_changes_reply::Reader<'_>>()?)),
     |message| tried(convert::SettingsRequest::decode(message.get_root::<peer_capnp::settings_request::Reader<'_>>()?)),
@@ -130,7 +132,7 @@ const DECODERS: &[Decoder] = &[
     |message| tried(convert::decode_audit_request(message.get_root::<peer_capnp::audit_request::Reader<'_>>()?)),
     |message| tried(convert::decode_audit_reply(message.get_root::<peer_capnp::audit_reply::Reader<'_>>()?)),
     |message| tried(convert::decode_json_request(message.get_root::<admin_capnp::json_request::Reader<'_>>()?)),
-    |message| tried(convert::decode_json_reply(message.get_root::<admin_capnp::json_reply::Reader<'_>>()?)),
+    reply!(json_reply, bytes::Bytes),
 ];
 
 fn tried<T>(_: T) -> capnp::Result<()> {

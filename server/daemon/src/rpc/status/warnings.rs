@@ -15,7 +15,7 @@ use reports::{
     backup::RESTORING,
     names::list,
     units::{bytes, duration},
-    warnings::{Code, CodedWarning},
+    warnings::{Code, Warning},
 };
 use server::{
     membership::{PeerGauge, PeerHealth, RingSnapshot},
@@ -35,7 +35,7 @@ pub(super) fn of(
     store: &StoreStatus,
     hints: &HintStatus,
     peers: &PeerReport<'_>,
-) -> Vec<CodedWarning> {
+) -> Vec<Warning> {
     let mut warnings = ring(node, known);
     warnings.extend(own_membership(node, known));
     warnings.extend(security(node));
@@ -51,7 +51,7 @@ pub(super) fn of(
     warnings
 }
 
-fn ring(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
+fn ring(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let layout = known.layout();
     let nodes = layout.members.iter().filter(|member| member.state == MemberState::Active).count();
@@ -78,7 +78,7 @@ fn ring(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
     warnings
 }
 
-fn own_membership(node: &NodeParts, known: &RingSnapshot) -> Option<CodedWarning> {
+fn own_membership(node: &NodeParts, known: &RingSnapshot) -> Option<Warning> {
     let mine = known.layout().members.iter().find(|member| member.id == node.membership.id);
     Some(match mine.map(|member| member.state) {
         Some(MemberState::Active) => return None,
@@ -103,7 +103,7 @@ fn own_membership(node: &NodeParts, known: &RingSnapshot) -> Option<CodedWarning
 }
 
 /// Warnings about secrets, certificates and users.
-fn security(node: &NodeParts) -> Vec<CodedWarning> {
+fn security(node: &NodeParts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     if node.membership.secrets.known().current.is_default() {
         warnings.push(Code::DefaultSecret.warning(
@@ -134,7 +134,7 @@ fn security(node: &NodeParts) -> Vec<CodedWarning> {
     warnings
 }
 
-fn regions(node: &NodeParts) -> Vec<CodedWarning> {
+fn regions(node: &NodeParts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     match node.membership.regions.role().check_open() {
         Err(closed) => warnings.push(Code::RegionClosed.warning(closed.message)),
@@ -149,7 +149,7 @@ fn regions(node: &NodeParts) -> Vec<CodedWarning> {
     warnings
 }
 
-fn gossip(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
+fn gossip(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let port = node.config.listen.port();
     if node.config.gossip.enabled && !node.gossip.is_running() {
@@ -172,7 +172,7 @@ fn gossip(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
     warnings
 }
 
-fn damage(store: &StoreStatus, hints: &HintStatus) -> Vec<CodedWarning> {
+fn damage(store: &StoreStatus, hints: &HintStatus) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for (number, shard) in store.shards.iter().enumerate() {
         match &shard.health {
@@ -202,7 +202,7 @@ fn damage(store: &StoreStatus, hints: &HintStatus) -> Vec<CodedWarning> {
     warnings
 }
 
-fn space(node: &NodeParts, store: &StoreStatus, hints: &HintStatus) -> Vec<CodedWarning> {
+fn space(node: &NodeParts, store: &StoreStatus, hints: &HintStatus) -> Vec<Warning> {
     let is_at_limit = node.config.max_bytes > 0 && capacity(store).capacity_bytes >= node.config.max_bytes;
     let remedy =
         if is_at_limit && store.disk_level == SpaceLevel::Ample { "raise max_bytes" } else { "free disk space" };
@@ -254,7 +254,7 @@ fn shortage(store: &StoreStatus) -> Option<(Code, String)> {
 }
 
 /// Warns if a write waits much longer for this node's disk than for another's.
-fn slow_disk(wait_ms: u32, known: &RingSnapshot) -> Option<CodedWarning> {
+fn slow_disk(wait_ms: u32, known: &RingSnapshot) -> Option<Warning> {
     let waits = |(index, member): (NodeIndex, &'_ Member)| {
         let connected = known.gauges(index).filter(|gauge| gauge.health() == PeerHealth::Up);
         connected.map(PeerGauge::disk_wait_ms).max().map(|wait_ms| (wait_ms, member.name.clone()))
@@ -268,7 +268,7 @@ fn slow_disk(wait_ms: u32, known: &RingSnapshot) -> Option<CodedWarning> {
     })
 }
 
-fn unreachable(peer: &PeerView<'_>) -> Option<CodedWarning> {
+fn unreachable(peer: &PeerView<'_>) -> Option<Warning> {
     // Removed and departed nodes are expected to be down; `quorate status` counts what still needs them.
     if peer.member.state == MemberState::Lost || peer.has_departed {
         return None;
@@ -291,7 +291,7 @@ fn unreachable(peer: &PeerView<'_>) -> Option<CodedWarning> {
 }
 
 /// Names the nodes that reaping is waiting for, or says why else it has stalled.
-fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
+fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
     let status = node.reaping.status(node.clock.uptime());
     if status.waiting_for.is_empty() && status.absent.is_empty() {
         return Vec::from_iter(status.error.filter(|_| status.is_stalled).map(|error| {
@@ -344,7 +344,7 @@ fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<CodedWarning> {
     status.waiting_for.iter().map(|name| warning(name, String::new())).chain(absent).collect()
 }
 
-fn cache_tombstones(node: &NodeParts) -> Option<CodedWarning> {
+fn cache_tombstones(node: &NodeParts) -> Option<Warning> {
     let TombstoneBacklog { caches, bytes: size, time_left } = node.reaping.progress().tombstone_backlog.clone()?;
     let outlook = match time_left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)) {
         Some(0) => "There is no room for more, so the cache takes no new keys".to_owned(),
@@ -366,7 +366,7 @@ fn rounded(ms: u64) -> String {
 }
 
 /// Suggests custodians to an upgraded ring that is large enough for them, until an operator has chosen.
-fn fallbacks_advice(node: &NodeParts, known: &RingSnapshot) -> Option<CodedWarning> {
+fn fallbacks_advice(node: &NodeParts, known: &RingSnapshot) -> Option<Warning> {
     let (settings, layout) = (node.membership.state.settings.get(), known.layout());
     let is_unset = Custody::of(&settings) == Custody::OFF && settings.get(SETTING_FALLBACKS).is_none();
     let is_useful = Custody::DEFAULT.limits(layout);
