@@ -414,7 +414,8 @@ fn users_and_their_changes_survive_the_wire() {
     ] {
         assert_request_survives!(users_request, request);
     }
-    let tokens = vec![TokenEntry { name: "0badf00d".into(), expires_ms: 4 }];
+    // Merges can give a user more tokens than any change could.
+    let tokens = vec![TokenEntry { name: "0badf00d".into(), expires_ms: 4 }; 3 * PER_USER_MAX];
     let users = vec![UserEntry { name: "ann".into(), rights: rights.into(), tokens, limits }];
     let buckets = vec![("carts".into(), limits)];
     assert_reply_survives!(users_reply, Users { users, buckets, token_only: vec!["ann".into()] });

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// Maximum number of a user's rights or tokens in a message. Concurrent changes can exceed the limit of a single one.
+/// Maximum number of rights in a change. A reply has no such limit, because merges can exceed it.
 const LISTED_MAX: usize = 2 * PER_USER_MAX;
 
 /// The change to apply to the user table before it is returned.
@@ -93,7 +93,7 @@ pub struct ConnectedClient {
 }
 
 map_fields! { Users: users, buckets, token_only }
-map_fields! { UserEntry: name, rights = AtMost("rights", LISTED_MAX), tokens = AtMost("tokens", LISTED_MAX), limits }
+map_fields! { UserEntry: name, rights, tokens, limits }
 map_fields! { TokenEntry: name = Converted("hash", token_name, |name| token_hash(name)), expires_ms }
 map_fields! {
     UserChange: name, is_removal = "remove",
