@@ -170,8 +170,7 @@ async fn check_unsealed(host: &impl Host, layout: &Layout, outcome: &str) -> Res
     Err(Failure::with_message(ErrorCode::Unavailable, format!("{problem}; {outcome}. Try again")))
 }
 
-/// Stores lock-outs unless they race with a rejoin. Before cluster version 4, that relies on the commit's survey, which
-/// stages the join here before it reads the departures.
+/// Stores lock-outs unless they race with a rejoin.
 async fn store(host: &impl Host, epoch: u64, next: Departures) -> Result<(), Failure> {
     bar_rejoins(host, next.iter().map(|(id, _)| id).filter(|id| next.is_locked_out(*id)).collect()).await?;
     host.blocking(move |host| {

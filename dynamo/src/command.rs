@@ -34,14 +34,14 @@ pub struct Command {
     pub attempt: Attempt,
 }
 
-/// The fields that differ between attempts of one write. Clients before 0.3.0 send the default.
+/// The fields that differ between attempts of one write. Custom clients may send the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempt {
     /// The highest clock that its version may get; 0 for no limit.
     pub limit: u64,
     /// The highest limit of the earlier attempts that are in doubt; 0 if there are none.
     pub after: u64,
-    /// The clock at which the first of those was sent. Clients up to 0.3.0 leave it 0.
+    /// The clock at which the first of those was sent. Custom clients may leave it 0.
     pub since: u64,
     /// Whether the key's first owner has recently missed a write of this caller.
     pub catches_up: bool,

@@ -66,7 +66,7 @@ pub(super) async fn check_empty(
     };
     let checks = new.members.iter().filter(is_unproven).map(async |member @ Member { name, .. }| {
         let Some(Ok(answer)) = host.timeout(ANSWER_TIMEOUT, host.stage(member, staged, departures)).await else {
-            // Scripts written for earlier releases commit the join of a node that is down.
+            // An operator may commit the join of a node that is down.
             return Ok(());
         };
         let report = &answer.rebalance_report;

@@ -35,7 +35,7 @@ use crate::{
 /// number their own operations from the next one.
 pub const IDEMPOTENT_SEQUENCE: u64 = 1;
 
-/// Clients up to 0.3.0 are not protected by the watermark, so the notes of their retries are kept this much longer.
+/// The watermark does not protect clients that send no start time, so their retries are noted this much longer.
 const OLD_CLIENT_WINDOW_MS: u64 = 60_000;
 
 /// A checkpoint does not cover other regions, so their attempts are retained for this long.
@@ -226,7 +226,7 @@ impl State {
     }
 
     /// Refuses a retry that this state does not recognize, if it may have forgotten an earlier attempt or has no space
-    /// for this one. Clients up to 0.3.0 do not report when they began, and are never refused.
+    /// for this one. Clients that do not report when they began are never refused.
     pub(super) fn admit_retry(&self, attempt: &Attempt, is_full: bool) -> Result<(), Failure> {
         let Retention { since, has_idempotency_key, .. } = attempt.retention;
         if has_idempotency_key {

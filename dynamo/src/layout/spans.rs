@@ -92,12 +92,6 @@ impl Spans {
         self.0.iter().all(|run| run.span.is_stable())
     }
 
-    /// The older name of [`Spans::are_stable`].
-    #[deprecated(note = "use `are_stable`")]
-    pub fn are_settled(&self) -> bool {
-        self.are_stable()
-    }
-
     /// Whether these are valid spans for this many partitions, in a layout of this epoch.
     pub(super) fn check(&self, partitions: u32, epoch: u64) -> bool {
         let starts = self.0.first().is_some_and(|run| run.first == 0);

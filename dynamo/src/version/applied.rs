@@ -7,7 +7,7 @@
 //! write at or below the watermark is applied any more. A retry is therefore either recognized or rejected, however
 //! late it arrives.
 //!
-//! Writes from older clients have no stamp. They use a separate table, which can forget a write without detecting that.
+//! Writes from custom clients may have no stamp. They use a separate table, which can forget a write without detecting that.
 //!
 //! The stored form is [`Register::applied`](super::register::Register::applied): the unstamped writes, latest first;
 //! then, once a stamped write has arrived, [`OpId::NONE`], the watermark, and each lane, followed by the result of its
@@ -127,7 +127,7 @@ impl Applied {
         entries
     }
 
-    /// Whether it has lanes. Nodes before cluster version 3 can't read such a register.
+    /// Whether it has lanes.
     pub fn has_lanes(&self) -> bool {
         self.watermark.is_some()
     }
