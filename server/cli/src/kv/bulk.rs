@@ -33,7 +33,7 @@ pub(super) struct Bulk {
     pub(super) in_flight: u16,
 
     /// How long to keep retrying while too few nodes respond, or Redis is unavailable.
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "60s", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = arguments::duration)]
     pub(super) wait_timeout: Duration,
 
     /// Write the line number and reason for each refused record to this file, as JSON lines.

@@ -87,7 +87,7 @@ pub struct Load {
 
     /// Add each missing value as a sibling instead of replacing anything. Use this to recover writes that a node
     /// accepted while separated from its ring.
-    #[arg(long = "as-sibling", alias = "beside", conflicts_with = "blind")]
+    #[arg(long = "as-sibling", conflicts_with = "blind")]
     beside: bool,
 
     /// Also delete the bucket's keys and groups that Redis does not have, even your own. If that is most of the
