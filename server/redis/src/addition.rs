@@ -1,14 +1,12 @@
 //! Turns commands on a contended counter into one increment that a node applies itself. A compare-and-set loses to every
-//! increment between its read and its write, so beside a busy native client it would never succeed.
+//! increment between its read and its write, so beside a busy native client it succeeds only once the nodes
+//! pause that client.
 //!
 //! This is possible for a range of numbers on which the commands have the same effect. The increment is bounded to that
 //! range, and the replies are computed from the number that it has found. For the usual commands on counters, the range
-//! is nearly everything. For others, such as scripts, it is found by trying the numbers near the last one.
+//! is nearly everything.
 
-use std::{
-    ops::RangeInclusive,
-    time::{Duration, Instant},
-};
+use std::{ops::RangeInclusive, time::Duration};
 
 use crate::{
     commands::{integer, is},
@@ -18,10 +16,6 @@ use crate::{
 
 /// The bound on the number that an addition may find. It leaves room to add, so an overflow does not depend on it.
 const NUMBER_MAX: i64 = i64::MAX / 2;
-
-/// How far from the last number the trials go in each direction, and how long they may keep other callers waiting.
-const TRIALS_MAX: i64 = 1_024;
-const TRIALS_TIME_MAX: Duration = Duration::from_millis(20);
 
 const INCREMENTS: [&str; 4] = ["INCR", "INCRBY", "DECR", "DECRBY"];
 
@@ -58,40 +52,20 @@ impl Addition {
             1.. => (1, NUMBER_MAX),
             ..0 => (-NUMBER_MAX, -1),
         };
-        let effect = seen.effect(works, lowest, None).filter(|it| seen.effect(works, highest, None) == Some(*it))?;
-        Self::new(seen, effect, lowest..=highest)
-    }
-
-    /// For any work without a guard. It sees the expiry that was last read, which the increment does not check.
-    pub(crate) fn by_trial(works: &[&Work], seen: &mut State) -> Option<Self> {
-        let (seen, until) = (Counter::of(seen).filter(|it| it.number != 0)?, Some(Instant::now() + TRIALS_TIME_MAX));
-        let effect = seen.effect(works, seen.number, until)?;
-        let (mut ends, mut is_open) = ([seen.number; 2], [true; 2]);
-        for _ in 0..TRIALS_MAX {
-            for (side, step) in [-1, 1].into_iter().enumerate() {
-                let next = ends[side] + step;
-                is_open[side] = is_open[side] && next != 0 && seen.effect(works, next, until) == Some(effect);
-                ends[side] = if is_open[side] { next } else { ends[side] };
-            }
-        }
-        Self::new(seen, effect, ends[0]..=ends[1]).filter(|_| ends[0] < ends[1])
-    }
-
-    /// The results of the work, once the increment has arrived at this sum. `None` if they do not match it, as with a
-    /// script that uses random numbers.
-    pub(crate) fn replay(&self, works: &[&Work], sum: i64) -> Option<Vec<Done>> {
-        let mut state = self.seen.with(sum - self.by);
-        let results = works.iter().map(|work| work.apply(&mut state, None).ok()).collect::<Option<_>>()?;
-        (integer(&state.string().ok()??) == Ok(sum)).then_some(results)
-    }
-
-    fn new(seen: Counter, (by, expiry): Effect, numbers: RangeInclusive<i64>) -> Option<Self> {
+        let (by, expiry) = seen.effect(works, lowest).filter(|it| seen.effect(works, highest) == Some(*it))?;
         let ttl = match expiry {
             _ if expiry == seen.expiry => None,
             Expiry::After(ttl_ms) => Some(Duration::from_millis(ttl_ms as u64)),
             Expiry::Never | Expiry::At(_) => return None,
         };
-        Some(Self { by, sums: numbers.start() + by..=numbers.end() + by, ttl, seen })
+        Some(Self { by, sums: lowest + by..=highest + by, ttl, seen })
+    }
+
+    /// The results of the work, once the increment has arrived at this sum. `None` if they do not match it.
+    pub(crate) fn replay(&self, works: &[&Work], sum: i64) -> Option<Vec<Done>> {
+        let mut state = self.seen.with(sum - self.by);
+        let results = works.iter().map(|work| work.apply(&mut state, None).ok()).collect::<Option<_>>()?;
+        (integer(&state.string().ok()??) == Ok(sum)).then_some(results)
     }
 }
 
@@ -109,12 +83,12 @@ impl Counter {
         State::new(Some(Entry { value: Value::String(number.to_string().into()), expiry: self.expiry }), self.now_ms)
     }
 
-    /// `None` if the work increments nothing, leaves no number, or does not begin in time. An increment by 0 is no way to
-    /// set a TTL: it would turn a `012` that was written meanwhile into `12`.
-    fn effect(self, works: &[&Work], number: i64, until: Option<Instant>) -> Option<Effect> {
+    /// `None` if the work increments nothing, or leaves no number. An increment by 0 is no way to set a TTL: it
+    /// would turn a `012` that was written meanwhile into `12`.
+    fn effect(self, works: &[&Work], number: i64) -> Option<Effect> {
         let mut state = self.with(number);
         for work in works {
-            until.is_none_or(|until| Instant::now() < until).then(|| work.apply(&mut state, None))?.ok()?;
+            work.apply(&mut state, None).ok()?;
         }
         let by = integer(&state.string().ok()??).ok()?.checked_sub(number)?;
         (by != 0 || state.is_incremented).then(|| (by, state.expiry()))
@@ -138,7 +112,7 @@ pub(crate) fn is_additive(work: &Work) -> bool {
 /// Whether work may change the key as part of an [`Addition`], in which the key exists.
 pub(crate) fn may_write(work: &Work) -> bool {
     let writes = |step: &Step| matches!(step, Step::Command(command, _) if INCREMENTS.contains(&command.name) || command.name.ends_with("EXPIRE"));
-    !is_additive(work) || work.steps.iter().any(writes)
+    work.steps.iter().any(writes)
 }
 
 #[cfg(test)]
@@ -168,18 +142,6 @@ mod tests {
     }
 
     #[test]
-    fn trials_end_where_the_effect_changes() {
-        // On a busy machine, they may end sooner.
-        let sums = |value, lines| Some(Addition::by_trial(&[&work(lines)], &mut state(Some(value)))?.sums);
-        let near_overflow = sums("3", &["INCRBY k 9223372036854775800", "DECRBY k 9223372036854775799"]);
-        assert!(near_overflow.clone().is_none_or(|sums| *sums.start() >= 2 && *sums.end() <= 8), "{near_overflow:?}");
-        assert_eq!(
-            [sums("3", &["GETSET k 0"]), sums("3", &["APPEND k 0"]), sums("0", &["INCR k"])],
-            [None, None, None]
-        );
-    }
-
-    #[test]
     fn commands_whose_effect_is_the_same_for_every_number_become_one_increment() {
         assert_eq!(addition(None, &["INCR k", "GET k", "DECRBY k 5", "INCRBY k x"]), Some((-4, true, None)));
         assert_eq!(addition(Some("7"), &["INCR k", "EXPIRE k 60"]), Some((1, true, Some(60))));
@@ -206,12 +168,11 @@ mod tests {
         }
         assert_eq!(addition(None, &["EXPIRE k 60", "INCR k"]), None);
         assert_eq!(addition(None, &["INCRBY k x", "SET k 10 EX 60 NX", "INCR k"]), None);
-        assert!(Addition::by_trial(&[&work(&["GETEX k EX 60"])], &mut state(Some("7"))).is_none());
     }
 
     #[test]
     fn reads_within_an_addition_write_nothing() {
-        let lines = ["GET k", "SETNX k 1", "DECR k", "PEXPIRE k 1", "GETEX k EX 1"];
-        assert_eq!(lines.map(|line| may_write(&work(&[line]))), [false, false, true, true, true]);
+        let lines = ["GET k", "SETNX k 1", "DECR k", "PEXPIRE k 1"];
+        assert_eq!(lines.map(|line| may_write(&work(&[line]))), [false, false, true, true]);
     }
 }

@@ -49,10 +49,8 @@ const TURN: Duration = Duration::from_millis(20);
 const BACKOFF: Duration = Duration::from_millis(2);
 const DOUBLINGS_MAX: u32 = 4;
 
-/// After this many conflicts in a row, an [`Addition`] is sought by trial, for this many jobs. Trials take long, and two
-/// proxies that compete for a key rarely need them.
-const CONFLICTS_BEFORE_TRIALS: u32 = 3;
-const TRIAL_JOBS_MAX: usize = 16;
+/// After this many conflicts in a row, a job lets those of other connections go first.
+const CONFLICTS_BEFORE_YIELDING: u32 = 3;
 
 /// How many contended counters are remembered. Forgetting one costs one conflict.
 const COUNTERS_MAX: usize = 256;
@@ -190,14 +188,13 @@ impl Queues {
         let mut lacked_bytes = 0;
         while self.waiting.borrow().get(&key).is_some_and(|jobs| !jobs.is_empty()) {
             let mut room = self.rounds.enter(lacked_bytes).await;
-            let (again, has_conflicted) =
-                self.round(&key, self.take_round(&key), is_contended.then_some(conflicts), &mut room).await;
+            let (again, has_conflicted) = self.round(&key, self.take_round(&key), is_contended, &mut room).await;
             lacked_bytes = room.lacked_bytes;
             drop(room);
             conflicts = if has_conflicted { conflicts + 1 } else { 0 };
             if let Some(jobs) = self.waiting.borrow_mut().get_mut(&key) {
                 again.into_iter().rev().for_each(|job| jobs.push_front(job));
-                if conflicts > CONFLICTS_BEFORE_TRIALS {
+                if conflicts > CONFLICTS_BEFORE_YIELDING {
                     send_first_to_back(jobs);
                 }
             }
@@ -221,8 +218,7 @@ impl Queues {
         round
     }
 
-    /// `conflicts` counts those in a row, if the key has had any.
-    async fn round(&self, key: &Bytes, jobs: Vec<Job>, conflicts: Option<u32>, room: &mut Room<'_>) -> Again {
+    async fn round(&self, key: &Bytes, jobs: Vec<Job>, is_contended: bool, room: &mut Room<'_>) -> Again {
         let Some(last) = jobs.iter().map(|job| job.deadline).max() else { return Again::default() };
         let (mut state, version) = match self.read(key, &jobs[0].work, last).await {
             Ok(read) => read,
@@ -236,8 +232,10 @@ impl Queues {
             state = State::new(None, state.now_ms);
         }
         // A node would add to the flushed number.
-        if let Some(conflicts) = conflicts.filter(|_| version.is_some() && !is_flushed)
-            && let Some((addition, count)) = self.find_addition(&jobs, &mut state, conflicts)
+        if is_contended
+            && version.is_some()
+            && !is_flushed
+            && let Some((addition, count)) = self.find_addition(&jobs, &mut state)
         {
             self.remember_counter(key);
             return self.add(key, addition, jobs, count).await;
@@ -323,18 +321,10 @@ impl Queues {
     }
 
     /// Also returns how many of the first jobs it stands for.
-    fn find_addition(&self, jobs: &[Job], state: &mut State, conflicts: u32) -> Option<(Addition, usize)> {
+    fn find_addition(&self, jobs: &[Job], state: &mut State) -> Option<(Addition, usize)> {
         let works = jobs.iter().take_while(|job| self.may_share_write(&jobs[0], job)).map(|job| &job.work);
-        let additive: Vec<_> = works.clone().take_while(|work| is_additive(work)).collect();
-        Addition::of_additive(&additive, state).map(|addition| (addition, additive.len())).or_else(|| {
-            if conflicts < CONFLICTS_BEFORE_TRIALS {
-                return None;
-            }
-            let unguarded: Vec<_> =
-                works.take_while(|work| matches!(work.guard, Guard::None)).take(TRIAL_JOBS_MAX).collect();
-            let mut of_first = |count| Some((Addition::by_trial(unguarded.get(..count)?, state)?, count));
-            of_first(unguarded.len()).or_else(|| (unguarded.len() > 1).then(|| of_first(1))?)
-        })
+        let additive: Vec<_> = works.take_while(|work| is_additive(work)).collect();
+        Addition::of_additive(&additive, state).map(|addition| (addition, additive.len()))
     }
 
     /// Lets a node apply the first `count` jobs.
