@@ -363,7 +363,7 @@ pub struct ClusterMember {
     #[serde(default = "parse::zone_default")]
     pub zone: String,
     /// Its share of the data relative to the others.
-    #[serde(default = "parse::weight_default")]
+    #[serde(default = "parse::weight_default", deserialize_with = "parse::number")]
     pub weight: u32,
 }
 

@@ -54,8 +54,8 @@ pub(super) fn keyword<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -
     T::deserialize(String::deserialize(from)?.trim().to_ascii_lowercase().into_deserializer())
 }
 
-/// `tracing` takes a misspelled level for a target, and then logs nothing else, not even errors. So a word that is
-/// not a level is accepted only beside one.
+/// `tracing` takes a misspelled level for a target, so a word that is not a level is accepted only beside one. A filter
+/// with only targets gets the level `warn`, because it would hide the errors of all other targets.
 pub(super) fn log_filter<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = String::deserialize(from)?;
     let directives = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
@@ -67,8 +67,24 @@ pub(super) fn log_filter<'de, D: Deserializer<'de>>(from: D) -> Result<String, D
             "{word:?} is not a level; use error, warn, info, debug or trace, or per-target levels such as \
              info,server::gossip=debug"
         ))),
-        None => Ok(directives.join(",")),
+        None if has_level || directives.is_empty() => Ok(directives.join(",")),
+        None => Ok(format!("warn,{}", directives.join(","))),
     }
+}
+
+/// An integer inside a list or table, which templates often put in quotes.
+pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<i64>>(from: D) -> Result<T, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected an integer")]
+    enum Number {
+        Bare(i64),
+        Quoted(String),
+    }
+    let number = match Number::deserialize(from)? {
+        Number::Bare(number) => number,
+        Number::Quoted(text) => text.trim().parse::<i64>().map_err(|_| D::Error::custom("expected an integer"))?,
+    };
+    T::try_from(number).map_err(|_| Error::custom(format!("{number} is out of range")))
 }
 
 pub(super) fn version<'de, D: Deserializer<'de>>(from: D) -> Result<ClusterVersion, D::Error> {
@@ -102,7 +118,9 @@ pub(super) fn buckets<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<Str
 struct Bucket {
     #[serde(deserialize_with = "level")]
     level: Level,
+    #[serde(deserialize_with = "number")]
     r: u8,
+    #[serde(deserialize_with = "number")]
     w: u8,
     #[serde(deserialize_with = "conflict_rule")]
     conflict_rule: ConflictRule,

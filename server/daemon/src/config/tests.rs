@@ -105,9 +105,10 @@ fn units_have_their_documented_values() {
 fn a_log_filter_needs_a_level_or_only_targets() {
     let read = |text: &str| Source::defaults().set("log.level", text).load().map(|config| config.log.level);
     assert_eq!(read("Info, server::gossip=debug,").unwrap(), "Info,server::gossip=debug");
-    for filter in ["off", "warn,audit=info", "info,capnp_rpc", "server::gossip"] {
+    for filter in ["off", "warn,audit=info", "info,capnp_rpc"] {
         assert_eq!(read(filter).unwrap(), filter);
     }
+    assert_eq!(read("server=info").unwrap(), "warn,server=info", "disk errors have the target `store`");
     for wrong in ["wran", "", ",", "info,server=lots"] {
         assert!(read(wrong).unwrap_err().errors[0].contains("not a level"), "{wrong}");
     }
@@ -249,12 +250,13 @@ fn a_conflict_rule_has_the_spellings_of_the_command() {
 fn a_file_sets_members_and_buckets() {
     let config = load(
         "name = 'b'\n[cluster]\nname = 'shop'\nsecret = '0123456789abcdef'\n\
-         members = [{ name = 'b', address = 'h:2', zone = 'z', weight = 7 }, { name = 'a', address = 'h:1' }]\n\
+         members = [{ name = 'b', address = 'h:2', zone = 'z', weight = '7' }, { name = 'a', address = 'h:1' }]\n\
          [buckets]\ncarts = { level = 'all', w = 2, conflict_rule = 'lww' }\n[log]\nformat = 'json'\n",
     )
     .unwrap();
     let names: Vec<_> = config.members().into_iter().map(|member| member.name).collect();
     assert_eq!(names, ["a", "b"], "sorted by name, so that every node plans the same layout");
+    assert_eq!(config.cluster.members[1].weight, 7);
     let carts = &config.buckets["carts"];
     assert_eq!((carts.level, carts.w, carts.conflict_rule), (Level::All, 2, ConflictRule::LastWriterWins));
     assert_eq!(config.log.format, LogFormat::Json);

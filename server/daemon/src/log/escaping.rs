@@ -3,6 +3,9 @@
 
 use std::io::{self, Write};
 
+/// A longer line is cut, which bounds the memory of the queue. The start of a backtrace still fits.
+const LINE_BYTES_MAX: usize = 8 << 10;
+
 /// A writer for which each `write` is one event.
 pub(super) struct EscapingWriter<W> {
     pub(super) out: W,
@@ -13,8 +16,12 @@ pub(super) struct EscapingWriter<W> {
 impl<W: Write> Write for EscapingWriter<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
-        let mut line = String::with_capacity(event.len());
+        let mut line = String::with_capacity(event.len().min(LINE_BYTES_MAX));
         for character in text.chars() {
+            if line.len() >= LINE_BYTES_MAX {
+                line.push('…');
+                break;
+            }
             match character {
                 '\n' => line.push_str("\\n"),
                 '\u{1b}' if self.has_colours => line.push(character),
@@ -40,7 +47,14 @@ fn is_disruptive(character: char) -> bool {
 mod tests {
     use std::io::Write;
 
-    use super::EscapingWriter;
+    use super::{EscapingWriter, LINE_BYTES_MAX};
+
+    #[test]
+    fn a_long_event_is_cut() {
+        let mut writer = EscapingWriter { out: Vec::new(), has_colours: false };
+        writer.write_all("ä".repeat(LINE_BYTES_MAX).as_bytes()).unwrap();
+        assert_eq!(String::from_utf8(writer.out).unwrap(), "ä".repeat(LINE_BYTES_MAX / 2) + "…\n");
+    }
 
     #[test]
     fn an_event_is_one_line_without_control_characters() {

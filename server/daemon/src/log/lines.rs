@@ -10,8 +10,8 @@ use std::{
 
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
-/// Enough for a burst, and a few megabytes at most.
-const LINES_MAX: usize = 16_384;
+/// Enough for a burst. A full queue usually takes 1 MiB, and 32 MiB if every line has the maximum length.
+const LINES_MAX: usize = 4_096;
 
 /// Maximum delay at exit if the output is blocked.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
