@@ -7,7 +7,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, Node
+from cluster import Cluster, Node, binary
 from region_clusters import Region, Regions, wait_for, wait_for_replication
 from upgrades import Operator, format_of, previous_release, until
 
@@ -21,6 +21,13 @@ KILLED = "killed at a flush"
 @pytest.fixture(scope="module")
 def release() -> Path:
     return previous_release()
+
+
+@pytest.fixture
+def killer(tmp_path: Path) -> Path:
+    library = tmp_path / "killer.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("killer.c")], check=True)
+    return library
 
 
 @pytest.fixture
@@ -77,6 +84,37 @@ def test_a_node_migrates_only_after_a_full_stop(old: Operator, release: Path) ->
     assert old.run("kv", "get", "key", "--level", "all") == "value"
 
 
+def test_a_node_that_turns_tls_on_still_finds_the_older_ones(old: Operator) -> None:
+    n1 = old.cluster.nodes[0]
+    subprocess.run([binary(), "certs", "create-ca", "--dir", old.cluster.folder], check=True, capture_output=True)
+    old.cluster.certify(n1)
+    assert REFUSAL in refusal(n1)
+
+
+def test_a_node_with_another_ca_does_not_migrate(release: Path, tmp_path: Path) -> None:
+    subprocess.run([binary(), "certs", "create-ca", "--dir", tmp_path], check=True, capture_output=True)
+    create = [binary(), "certs", "create-node", "n1", "127.0.0.1", "--dir", tmp_path]
+    subprocess.run(create, check=True, capture_output=True)
+    with Cluster(2, {"cluster.version": 3}, tls=True, program=release) as cluster:
+        files = {"ca": "ca.crt", "certificate": "n1.crt", "key": "n1.key"}
+        cluster.nodes[0].settings["tls"] = {setting: str(tmp_path / file) for setting, file in files.items()}
+        assert "does not tell its version" in refusal(cluster.nodes[0])
+
+
+def test_a_founder_that_is_killed_at_any_flush_gets_the_newest_version(killer: Path) -> None:
+    with Cluster(1) as cluster:
+        [node] = cluster.nodes
+        for flush in count():
+            node.kill()
+            shutil.rmtree(node.data)
+            node.start(LD_PRELOAD=str(killer), KILLED_AT=str(flush))
+            was_done = "the cluster version has risen" in node.wait_for_exit()
+            start(node)
+            assert Operator(cluster).state() == ("complete", 5)
+            if was_done:
+                break
+
+
 def test_a_new_node_neither_joins_nor_disturbs_an_older_cluster(old: Operator) -> None:
     n1, n2, n3 = old.cluster.nodes
     assert REFUSAL in old.cluster.add_node().wait_for_exit()
@@ -106,9 +144,7 @@ def test_all_regions_must_stop_and_may_then_migrate_at_different_times(release: 
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_a_migration_that_is_killed_at_any_flush_is_completed(release: Path, tmp_path: Path, version: int) -> None:
-    killer = tmp_path / "killer.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", killer, Path(__file__).with_name("killer.c")], check=True)
+def test_a_kill_at_any_flush_loses_nothing(release: Path, killer: Path, tmp_path: Path, version: int) -> None:
     with Cluster(1, {"cluster.version": version}, program=release) as cluster:
         operator = Operator(cluster)
         [node] = cluster.nodes

@@ -2,6 +2,7 @@
 //! seed responds, the node waits, because a separate new ring would accept writes that the existing ring never sees.
 
 use std::{
+    io,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -213,14 +214,21 @@ async fn ask_all(
     }
 }
 
-/// Introduces this node as one without a data directory, which changes nothing in the other.
+/// Introduces this node as one without a data directory, which changes nothing in the other. A certificate that
+/// can't be verified gives `Unauthenticated`.
 pub(super) async fn greet(
     config: &Config,
     tls: Option<&Tls>,
+    may_be_plain: bool,
     me: NodeId,
     address: &str,
 ) -> Result<(HelloReply, peer::Client, CloseOnDrop), Failure> {
-    let stream = dial(address, tls, config.tls.optional, ATTEMPT_TIMEOUT).await.map_err(unavailable)?;
+    let stream = dial(address, tls, may_be_plain, ATTEMPT_TIMEOUT).await.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => {
+            Failure { retryable: true, ..Failure::with_message(ErrorCode::Unauthenticated, error.to_string()) }
+        }
+        _ => unavailable(error),
+    })?;
     let Handshake { hello, connection, response, .. } =
         hello_as_outsider(config, stream, &config.cluster.secret, me).await?;
     Ok((hello, response.get().and_then(|it| it.get_reply()?.get_peer()).map_err(unavailable)?, connection))
@@ -232,8 +240,11 @@ fn unavailable(error: impl ToString) -> Failure {
 
 /// Asks the node at an address for its newest layout.
 async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> Result<Layout, JoinError> {
-    let (hello, peer, _connection) = greet(config, tls, me, address).await.map_err(refused)?;
-    migrate::version_of(&hello).map_err(JoinError::Permanent)?;
+    let (hello, peer, _connection) = greet(config, tls, config.tls.optional, me, address).await.map_err(|failure| {
+        // Certificates are reloaded, so the seed's may yet become valid.
+        if failure.retryable { transient(failure.message) } else { refused(failure) }
+    })?;
+    migrate::versions_of(&hello).map_err(JoinError::Permanent)?;
     let mut bytes: Vec<u8> = Vec::new();
     let mut epoch = 0;
     loop {

@@ -12,6 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use control::{ClusterState, regions, tables::TableKind};
 use dynamo::{
+    custody::Custody,
     ident::NodeId,
     layout::{Layout, MemberState},
     operation::ErrorCode,
@@ -29,7 +30,7 @@ use store::Store;
 use tokio::time::timeout;
 use wire::Tls;
 
-use super::{ServeError, joining};
+use super::{ServeError, joining, waiting::Reservation};
 use crate::regions::client::addresses_of;
 
 /// How long a node has to answer before a migration takes it for stopped.
@@ -53,7 +54,7 @@ pub(super) fn check(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<()
     let known = regions::Membership::of(&settings);
     let remote = known.iter().flat_map(regions::Membership::others).flat_map(addresses_of).map(String::as_str);
     let addresses = other_members(&layout, me).chain(joining::seeds(config)).chain(remote);
-    oldest_version(config, tls, addresses.collect(), true).map(drop)
+    survey(config, tls, addresses.collect(), true).map(drop)
 }
 
 /// Durably raises the node to the oldest version that it can run, unless it has that already.
@@ -61,33 +62,71 @@ pub(super) fn raise(membership: &Membership) -> Result<(), ServeError> {
     membership.raise_version(ClusterVersion::OLDEST).map_err(ServeError::Version)
 }
 
-/// The version with which a new node starts, if it founds the ring. That is the configured one, unless other founders
-/// already run a lower one: a late founder must not finalize their upgrade.
-pub(super) fn founding_version(
-    config: &Config,
-    tls: Option<&Tls>,
-    layout: &Layout,
-    me: NodeId,
-) -> Result<Option<ClusterVersion>, ServeError> {
-    if layout.index_of(me).is_none() {
-        return Ok(None);
-    }
-    let wanted = config.cluster.version;
-    if wanted < ClusterVersion::OLDEST {
-        let message =
-            format!("cluster.version: this release can't found a ring with version {wanted}; remove the setting");
-        return Err(ServeError::Migration(message));
-    }
-    Ok(Some(oldest_version(config, tls, other_members(layout, me).collect(), false)?.min(wanted)))
+/// What a founder stores at its first start.
+pub(super) struct Founding {
+    prepared: ClusterVersion,
+    cluster: ClusterVersion,
+    /// If another founder runs, the ring has its settings already.
+    is_first: bool,
 }
 
-/// The cluster version of a node that has answered, or why this release can't run beside it.
-pub(super) fn version_of(hello: &HelloReply) -> Result<ClusterVersion, String> {
-    let NodeVersions { prepared, cluster, .. } = hello.versions.unwrap_or(NodeVersions::UNSET);
+impl Founding {
+    /// `None` if the layout does not list this node. A founder may be late, or have lost its disk, and must not finalize
+    /// an upgrade then. So it follows the founders that answer. If none does, and nothing shows that the ring is new,
+    /// it only prepares, and the version rises once all founders have met.
+    pub(super) fn of(
+        config: &Config,
+        tls: Option<&Tls>,
+        layout: &Layout,
+        me: NodeId,
+    ) -> Result<Option<Self>, ServeError> {
+        if layout.index_of(me).is_none() {
+            return Ok(None);
+        }
+        let wanted = config.cluster.version;
+        if wanted < ClusterVersion::OLDEST {
+            let message =
+                format!("cluster.version: this release can't found a ring with version {wanted}; remove the setting");
+            return Err(ServeError::Migration(message));
+        }
+        let answers = survey(config, tls, other_members(layout, me).collect(), false)?;
+        let is_new = layout.members.len() == 1 || config.join.found || Reservation::read(config)?.is_some();
+        let unconfirmed = if is_new { wanted } else { ClusterVersion::OLDEST };
+        Ok(Some(Self {
+            prepared: answers.iter().map(|versions| versions.prepared).fold(wanted, Ord::min),
+            cluster: answers.iter().map(|versions| versions.cluster.min(wanted)).min().unwrap_or(unconfirmed),
+            is_first: answers.is_empty(),
+        }))
+    }
+
+    /// Whether a crash has left a new directory without its [`Self::store`]. Those of the oldest releases lack a version
+    /// too, but have met a peer or hold records.
+    pub(super) fn was_interrupted(config: &Config, store: &Store, membership: &Membership) -> bool {
+        membership.own_versions().cluster == ClusterVersion::UNSET
+            && config.cluster.version >= ClusterVersion::OLDEST
+            && membership.layout().epoch == 1
+            && membership.known_peers.is_empty()
+            && store.status().records() == 0
+    }
+
+    pub(super) fn store(&self, membership: &Membership) -> Result<(), ServeError> {
+        let found = |settings: &mut Settings| {
+            settings.raise(self.cluster);
+            if self.is_first {
+                Custody::DEFAULT.found(settings);
+            }
+        };
+        membership.edit_settings(Some(self.prepared), found).map(drop).map_err(ServeError::Version)
+    }
+}
+
+/// The versions of a node that has answered, or why this release can't run beside it.
+pub(super) fn versions_of(hello: &HelloReply) -> Result<NodeVersions, String> {
+    let versions = hello.versions.unwrap_or(NodeVersions::UNSET);
     let oldest = ClusterVersion::OLDEST;
     // A node that is prepared has only to learn of the version.
-    if prepared >= oldest {
-        return Ok(cluster.max(oldest));
+    if versions.prepared >= oldest {
+        return Ok(NodeVersions { cluster: versions.cluster.max(oldest), ..versions });
     }
     Err(format!(
         "node {} ({}) runs below cluster version {oldest}, which this release needs; nothing was changed. Stop every \
@@ -102,28 +141,29 @@ fn other_members(layout: &Layout, me: NodeId) -> impl Iterator<Item = &str> {
     others.flat_map(|member| &member.addresses).map(String::as_str)
 }
 
-/// The lowest cluster version among the nodes that answer at these addresses.
-fn oldest_version(
+/// The versions of the nodes that answer at these addresses.
+fn survey(
     config: &Config,
     tls: Option<&Tls>,
     addresses: BTreeSet<&str>,
     is_migration: bool,
-) -> Result<ClusterVersion, ServeError> {
+) -> Result<Vec<NodeVersions>, ServeError> {
     // Under its own identity, the others would check this node's data directory.
     let stranger = drawn_id().map_err(ServeError::System)?;
     let wait = if is_migration { MIGRATION_WAIT } else { FOUNDING_WAIT };
+    // The operator may turn TLS on together with the upgrade, while older nodes still run without it.
+    let may_be_plain = is_migration || config.tls.optional;
     let ask = |address| async move {
-        match timeout(wait, joining::greet(config, tls, stranger, address)).await {
-            Ok(Ok((hello, ..))) => version_of(&hello),
+        match timeout(wait, joining::greet(config, tls, may_be_plain, stranger, address)).await {
+            Ok(Ok((hello, ..))) => versions_of(&hello).map(Some),
             Ok(Err(failure)) if is_migration && failure.code == ErrorCode::Unauthenticated => Err(format!(
                 "the data directory must be migrated, but the node at {address} may still run an older release, and \
                  does not tell its version; nothing was changed. Stop it, or correct the settings: {}",
                 failure.message
             )),
-            Ok(Err(_)) | Err(_) => Ok(ClusterVersion::NEWEST),
+            Ok(Err(_)) | Err(_) => Ok(None),
         }
     };
-    let versions = stream::iter(addresses).map(ask).buffer_unordered(CALLS_MAX);
-    let oldest = versions.try_fold(ClusterVersion::NEWEST, async |oldest, version| Ok(oldest.min(version)));
-    joining::block_on(oldest)?.map_err(ServeError::Migration)
+    let answers = stream::iter(addresses).map(ask).buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>();
+    Ok(joining::block_on(answers)?.map_err(ServeError::Migration)?.into_iter().flatten().collect())
 }

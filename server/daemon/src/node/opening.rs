@@ -2,8 +2,8 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use control::{ClusterState, state::reaping::ReapState};
-use dynamo::{custody::Custody, ident::NodeId, layout::Layout, settings::Settings};
+use control::state::reaping::ReapState;
+use dynamo::{ident::NodeId, layout::Layout};
 use server::{
     access::Access,
     config::{Config, MemoryLimit},
@@ -21,7 +21,11 @@ use server::{
 use store::{CompactionScope, Store, StoreConfig};
 use wire::Tls;
 
-use super::{Node, ServeError, StartCancellation, bucket_settings, joining, migrate, waiting::Reservation};
+use super::{
+    Node, ServeError, StartCancellation, bucket_settings, joining,
+    migrate::{self, Founding},
+    waiting::Reservation,
+};
 use crate::{
     background::{discovery::is_restart_confirmed, secrets},
     identity::{address::choose_own_address, naming::resolve_name},
@@ -47,8 +51,8 @@ impl Node {
             }
         };
         let has_data = founding.is_none();
-        let founding_version = match &founding {
-            Some(layout) => migrate::founding_version(&config, tls.as_deref(), layout, id)?,
+        let mut first_start = match &founding {
+            Some(layout) => Founding::of(&config, tls.as_deref(), layout, id)?,
             None => migrate::check(&config, tls.as_deref(), id).map(|()| None)?,
         };
         store::wall_clock::set_trusted(false);
@@ -76,7 +80,7 @@ impl Node {
         check_name(ring.newest(), id, &config)?;
         bucket_settings::check(ring.newest(), &config)?;
         let reservation = Reservation::read(&config)?;
-        let is_founder = founding_version.is_some();
+        let is_founder = first_start.is_some();
         if has_data && config.join.found {
             tracing::warn!(target: LOG, "this node has a ring; remove --found, or it founds another if it loses its disk");
         }
@@ -94,13 +98,10 @@ impl Node {
         let were_writers_released = store.claim_writers()?;
         let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
-        if let Some(version) = founding_version {
-            let found = |settings: &mut Settings| {
-                settings.raise(version);
-                Custody::DEFAULT.found(settings);
-            };
-            membership.edit_settings(None, found).map_err(ServeError::Version)?;
+        if has_data && Founding::was_interrupted(&config, &store, &membership) {
+            first_start = Founding::of(&config, tls.as_deref(), &membership.layout(), id)?;
         }
+        first_start.map_or(Ok(()), |founding| founding.store(&membership))?;
         migrate::raise(&membership)?;
         if let Some(reservation) = reservation {
             if let Some(action) = &reservation.autopilot

@@ -262,10 +262,26 @@ fn finalizing_disconnects_and_refuses_old_releases() {
 }
 
 #[test]
-fn a_new_ring_has_the_newest_version_before_its_founders_have_met() {
+fn listed_founders_have_the_newest_version_once_they_have_met() {
     local(async {
-        let (cluster, _) = without_last_founder(5).await;
-        assert_eq!(cluster.client(0).await.counter("cluster_version").await, 5);
+        let (mut cluster, _) = without_last_founder(5).await;
+        let client = cluster.client(0).await;
+        assert_eq!(client.counter("cluster_version").await, 4);
+        cluster.start_node(2);
+        until(async || client.counter("cluster_version").await == 5).await;
+    });
+}
+
+#[test]
+fn a_late_founder_that_reaches_nobody_does_not_finalize() {
+    local(async {
+        let (mut cluster, _) = without_last_founder(4).await;
+        (0..2).for_each(|node| cluster.end_node(node));
+        cluster.options.settings.clear();
+        [2, 0, 1].into_iter().for_each(|node| cluster.start_node(node));
+        let client = cluster.client(0).await;
+        until(async || client.status().await.peers.iter().all(|peer| peer.state == "up")).await;
+        assert_eq!(client.counter("cluster_version_prepared").await, 4);
     });
 }
 
@@ -285,7 +301,7 @@ fn a_founder_that_has_met_no_member_stops_none() {
         let mut cluster = Cluster::plan(options(2, 5));
         cluster.start_node(0);
         let layout = first_layout(&cluster.source(0).load().unwrap(), cluster.client(0).await.hello.node).unwrap();
-        let refused = Peer::connect(&cluster, 0, layout.members[1].id, Release::Reporting(PREVIOUS)).await;
+        let refused = Peer::connect(&cluster, 0, layout.members[1].id, Release::Ancient).await;
         assert_eq!(refused.err().map(|failure| failure.code), Some(ErrorCode::Unavailable));
     });
 }
