@@ -19,7 +19,7 @@ interface Node @0xf94b2e61d7a0c835 {
   # Must be called within 5 seconds after connecting, or the node closes the connection.
   ping @1 (request :PingRequest) -> (reply :PingReply);
   init @2 (request :Admin.JsonRequest) -> (reply :Admin.JsonReply);
-  # A step of `quorate init` (server/daemon/src/init/messages.rs). It needs no `hello`, which a node without a ring refuses.
+  # A step of `quorate init` (server/node/daemon/src/init/messages.rs). It needs no `hello`, which a node without a ring refuses.
 }
 
 struct HelloRequest @0xa8710ec5f3b9d246 {

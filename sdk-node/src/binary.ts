@@ -75,7 +75,7 @@ function resolve(specifier: string, from: string): string | undefined {
 }
 
 function sourceTree(folder: string): string | undefined {
-  if (existsSync(join(folder, 'server', 'Cargo.toml'))) {
+  if (existsSync(join(folder, 'server', 'cli', 'Cargo.toml'))) {
     return folder;
   }
   return dirname(folder) === folder ? undefined : sourceTree(dirname(folder));

@@ -68,6 +68,6 @@ mod ring {
 }
 
 /// Nodes that run inside the test's process, with a raw RPC client.
-#[path = "../../server/daemon/tests/support/cluster.rs"]
+#[path = "../../server/node/daemon/tests/support/cluster.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the tests of the node use the rest")]
 mod in_process;

@@ -220,7 +220,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The layers of `server/admin`.
+/// The layers of `server/admin/operations`.
 const ADMIN_RANKS: &[(&str, u8)] = &[
     ("regions", 2),
     ("encoding", 0),
@@ -261,7 +261,7 @@ fn modules_of_the_client_build_on_each_other_in_one_direction() {
 
 #[test]
 fn modules_of_the_server_import_each_other_in_one_direction() {
-    check_ranks("server/src/", SERVER_RANKS);
+    check_ranks("server/node/src/", SERVER_RANKS);
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn modules_of_control_import_each_other_in_one_direction() {
 
 #[test]
 fn modules_of_the_daemon_import_each_other_in_one_direction() {
-    check_ranks("server/daemon/src/", DAEMON_RANKS);
+    check_ranks("server/node/daemon/src/", DAEMON_RANKS);
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn modules_inside_a_layer_of_the_store_import_each_other_in_one_direction() {
 
 #[test]
 fn modules_of_admin_import_each_other_in_one_direction() {
-    check_ranks("server/admin/src/", ADMIN_RANKS);
+    check_ranks("server/admin/operations/src/", ADMIN_RANKS);
 }
 
 /// Checks that the files of each module of a crate use only modules of a smaller rank, tests apart.

@@ -144,10 +144,10 @@ fn pages_use_standard_terms() {
 fn status_warnings_and_their_page_need_no_knowledge_of_the_reaping_protocol() {
     for file in [
         "docs/guides/troubleshooting.md",
-        "server/admin/src/status/health.rs",
-        "server/admin/src/status/membership.rs",
-        "server/admin/src/status/warnings.rs",
-        "server/daemon/src/rpc/status/warnings.rs",
+        "server/admin/operations/src/status/health.rs",
+        "server/admin/operations/src/status/membership.rs",
+        "server/admin/operations/src/status/warnings.rs",
+        "server/node/daemon/src/rpc/status/warnings.rs",
     ] {
         for line in repository::read(file).lines().filter(|line| !line.trim_start().starts_with("//")) {
             assert!(!line.contains("custodian") && !line.contains("audit"), "{file}: {line}");

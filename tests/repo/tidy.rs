@@ -1,43 +1,14 @@
 //! Lint tests for the repository's conventions, such as allowed dependencies, the maximum file length, that the
 //! README's commands exist, and that generated code is up to date. Nothing here runs the product.
 
-use std::{fs, path::Path, process::Command};
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use quorate_tests::repository;
 
-/// The allowed dependencies of each crate, apart from development dependencies. Any other is rejected, so that adding
-/// one is a deliberate decision made in this table.
+/// The allowed dependencies of the crates that the simulator runs or that applications compile, apart from development
+/// dependencies. Any other is rejected, so that adding one is a deliberate decision made in this table.
 const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("dynamo", &["blake3", "bytes", "md5", "slab", "thiserror", "xxhash-rust"]),
-    ("schema", &["bytes", "bytesize", "capnp", "quorate-dynamo", "serde", "thiserror"]),
-    (
-        "schema/wire",
-        &[
-            "capnp",
-            "capnp-rpc",
-            "futures-util",
-            "humantime",
-            "socket2",
-            "thiserror",
-            "tokio",
-            "tokio-rustls",
-            "tracing",
-            "x509-parser",
-        ],
-    ),
-    (
-        "schema/otlp",
-        &[
-            "opentelemetry",
-            "opentelemetry-otlp",
-            "opentelemetry_sdk",
-            "quorate-schema",
-            "reqwest",
-            "rustls-platform-verifier",
-            "thiserror",
-            "tokio-rustls",
-        ],
-    ),
     (
         "sdk-rust",
         &[
@@ -61,218 +32,18 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tracing",
         ],
     ),
-    // Parses applications' files. It takes only the reader of PEM files from `wire`, and knows no cluster.
-    (
-        "server/import",
-        &[
-            "base64",
-            "bytes",
-            "chardetng",
-            "csv-core",
-            "encoding_rs",
-            "encoding_rs_rw",
-            "flate2",
-            "infer",
-            "percent-encoding",
-            "quorate-dynamo",
-            "quorate-wire",
-            "redis",
-            "rustls-native-certs",
-            "serde",
-            "serde_json",
-            "tokio-rustls",
-            "url",
-            "zstd",
-        ],
-    ),
-    (
-        "server/store",
-        &[
-            "bytes",
-            "getrandom",
-            "hashbrown",
-            "heed",
-            "libc",
-            "quick_cache",
-            "quorate-dynamo",
-            "quorate-journal",
-            "rustc-hash",
-            "rustix",
-            "smallvec",
-            "thiserror",
-            "tokio",
-            "tracing",
-            "xxhash-rust",
-            "zstd",
-        ],
-    ),
-    // A file format and its I/O: it knows nothing of what the records say.
-    ("server/journal", &["rustix", "thiserror", "xxhash-rust"]),
-    // Shared by the node and the tools that query it.
-    ("schema/reports", &["bytesize", "quorate-dynamo", "quorate-schema", "serde", "serde_json"]),
     // No runtime, sockets or storage engine, so that a simulator can run it.
     (
         "control",
         &["bytes", "futures-util", "quorate-dynamo", "quorate-reports", "quorate-schema", "tracing", "xxhash-rust"],
     ),
-    // Everything in a node that is not on the request path.
-    (
-        "server/daemon",
-        &[
-            "base64",
-            "blake3",
-            "bytes",
-            "capnp",
-            "confique",
-            "encoding_rs",
-            "futures-util",
-            "getrandom",
-            "if-addrs",
-            "quorate-control",
-            "quorate-dynamo",
-            "quorate-import",
-            "quorate-node",
-            "quorate-reports",
-            "quorate-schema",
-            "quorate-store",
-            "quorate-wire",
-            "rustix",
-            "serde",
-            "serde_json",
-            "socket2",
-            "strsim",
-            "tempfile",
-            "thiserror",
-            "tokio",
-            "toml",
-            "tracing",
-            "tracing-appender",
-            "tracing-subscriber",
-            "xxhash-rust",
-        ],
-    ),
-    // Neither the client nor what only the command needs.
-    (
-        "server",
-        &[
-            "blake3",
-            "bytes",
-            "capnp",
-            "chacha20poly1305",
-            "confique",
-            "foca",
-            "futures-util",
-            "getrandom",
-            "quorate-control",
-            "quorate-dynamo",
-            "quorate-otlp",
-            "quorate-reports",
-            "quorate-schema",
-            "quorate-store",
-            "quorate-wire",
-            "rand",
-            "rustix",
-            "serde",
-            "slab",
-            "tempfile",
-            "thiserror",
-            "tokio",
-            "tracing",
-            "tracing-subscriber",
-            "xxhash-rust",
-        ],
-    ),
-    // Reports and errors as values: no argument parser, no terminal, no HTTP.
-    (
-        "server/admin",
-        &[
-            "base64",
-            "blake3",
-            "bytes",
-            "futures-util",
-            "getrandom",
-            "quorate",
-            "quorate-dynamo",
-            "quorate-reports",
-            "quorate-wire",
-            "serde",
-            "serde_json",
-            "time",
-            "tokio",
-        ],
-    ),
-    // A client of the cluster. Only this crate talks to backup storage.
-    (
-        "server/backup",
-        &[
-            "base64",
-            "blake3",
-            "bytes",
-            "chacha20poly1305",
-            "flate2",
-            "futures-util",
-            "getrandom",
-            "object_store",
-            "quorate",
-            "quorate-admin",
-            "quorate-dynamo",
-            "quorate-schema",
-            "serde",
-            "serde_json",
-            "time",
-            "tokio",
-            "tokio-rustls",
-        ],
-    ),
-    // No argument parser and no terminal.
-    (
-        "server/http",
-        &[
-            "axum",
-            "base64",
-            "bytes",
-            "futures-util",
-            "http-body-util",
-            "httpdate",
-            "hyper",
-            "hyper-util",
-            "percent-encoding",
-            "prometheus-client",
-            "quorate-admin",
-            "quorate-daemon",
-            "quorate-dynamo",
-            "quorate-import",
-            "quorate-node",
-            "quorate-wire",
-            "serde",
-            "serde_json",
-            "tokio",
-            "tower-service",
-            "tracing",
-        ],
-    ),
-    // It depends on no node code, only on the client, so that scripts can't reach a node's files and secrets.
-    (
-        "server/redis",
-        &[
-            "axum",
-            "bytes",
-            "futures-util",
-            "getrandom",
-            "mlua",
-            "prometheus-client",
-            "quorate",
-            "quorate-import",
-            "quorate-wire",
-            "ring",
-            "tokio",
-            "tracing",
-        ],
-    ),
     // Bindings: conversions and waking. Whatever knows the protocol is in the client.
     ("sdk-python", &["bytes", "pyo3", "quorate", "rustix"]),
     ("sdk-node", &["bytes", "napi", "napi-derive", "quorate"]),
 ];
+
+/// The folders of `server/`, from the lowest layer to the highest.
+const SERVER_LAYERS: [&str; 5] = ["store", "node", "admin", "gateways", "cli"];
 
 /// Lines after which a file wants splitting.
 const FILE_LINES_MAX: usize = 800;
@@ -309,6 +80,27 @@ fn crates_depend_only_on_what_the_list_allows() {
             assert!(allowed.contains(&name.as_str()), "{folder} may not depend on {name}: see MAY_DEPEND");
         }
     }
+}
+
+#[test]
+fn the_crates_of_the_server_depend_only_on_their_own_layer_and_lower_ones() {
+    let mut crates = BTreeMap::new();
+    for file in repository::files().iter().filter(|file| file.ends_with("Cargo.toml")) {
+        let Some(folder) = file.strip_prefix("server/").and_then(|rest| rest.split('/').next()) else { continue };
+        let layer = SERVER_LAYERS.iter().position(|layer| *layer == folder).expect("every crate is in a layer");
+        let manifest = repository::read(file);
+        let name = manifest.lines().find_map(|line| line.strip_prefix("name = ")).expect("a package has a name");
+        crates.insert(name.trim_matches('"').to_owned(), (layer, section_names(&manifest, "dependencies")));
+    }
+    for (name, (layer, dependencies)) in &crates {
+        for dependency in dependencies {
+            let is_higher = crates.get(dependency).is_some_and(|(other, _)| other > layer);
+            assert!(!is_higher, "{name} may not depend on {dependency}, which is in a higher layer");
+        }
+    }
+    // Scripts run in the proxy, and must not reach a node's files and secrets.
+    let (_, of_proxy) = &crates["quorate-redis"];
+    assert!(of_proxy.iter().filter_map(|name| crates.get(name)).all(|(layer, _)| SERVER_LAYERS[*layer] == "admin"));
 }
 
 #[test]
@@ -374,7 +166,7 @@ fn the_control_plane_is_deterministic() {
 
 #[test]
 fn control_and_the_daemon_log_under_targets_that_operators_filter_on() {
-    let is_checked = |file: &String| file.starts_with("control/src/") || file.starts_with("server/daemon/src/");
+    let is_checked = |file: &String| file.starts_with("control/src/") || file.starts_with("server/node/daemon/src/");
     for file in repository::sources().into_iter().filter(is_checked) {
         let text = repository::read(&file);
         for level in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {

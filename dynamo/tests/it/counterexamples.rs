@@ -11,7 +11,7 @@
 //!   are refused as owners: `tests/e2e/faults/amnesia.rs` (old copies) and `failures.rs` (an emptied directory).
 //! * kv679_tombstone, tombstone2: `tombstones_are_counted_and_not_reaped`.
 //! * kv679_uid, one identity twice: actors are drawn at random at each process start; two processes on copies of one
-//!   directory are detected and refused, `server/src/membership/known_peers.rs` and `tests/e2e/faults/amnesia.rs`.
+//!   directory are detected and refused, `server/node/src/membership/known_peers.rs` and `tests/e2e/faults/amnesia.rs`.
 //! * sibling_explosion: `replica.rs`, `a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not`.
 //! * verify_aae: `src/exchange/tests.rs`, and with a whole cluster the simulator.
 //! * expiry against anti-entropy: `expiry_is_decided_at_read_only`.

@@ -1,6 +1,6 @@
 //! The JSON requests and replies of the `Admin.diagnose` RPC: hot groups, slow requests, client rates and disk usage. A
 //! *group* is a set of keys stored together in sorted order, like a Cassandra partition. Each reply covers one node;
-//! `server/admin` combines them.
+//! `server/admin/operations` combines them.
 
 use serde::{Deserialize, Serialize};
 

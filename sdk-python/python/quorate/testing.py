@@ -353,7 +353,7 @@ def binary() -> pathlib.Path:
         return shipped
     if (packaged := _in_server_package()) is not None:
         return packaged
-    tree = next((folder for folder in here.parents if (folder / "server" / "Cargo.toml").is_file()), None)
+    tree = next((folder for folder in here.parents if (folder / "server/cli/Cargo.toml").is_file()), None)
     if tree is not None:
         target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR") or tree / "target")
         built = _newest(target / profile / "quorate" for profile in ("debug", "release")) or _build(tree, target)

@@ -33,7 +33,7 @@ pub fn binary() -> Result<PathBuf, LocalClusterError> {
 
 /// The repository, if this crate is part of it.
 fn source_tree() -> Option<&'static Path> {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().filter(|tree| tree.join("server/Cargo.toml").is_file())
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().filter(|tree| tree.join("server/node/Cargo.toml").is_file())
 }
 
 /// Possible locations of a binary that was built with the running test, which is in `deps` or `examples`.

@@ -54,7 +54,7 @@ def test_large_sets_can_be_changed_in_batches(cluster):
 
 @pytest.mark.parametrize("level", ["one", "quorum"])
 def test_a_list_has_the_values_that_owners_leave_out(cluster, level):
-    # Two fit into VALUES_BYTES_MAX of server/src/rpc/groups.rs, and all exceed its CHUNK_BYTES.
+    # Two fit into VALUES_BYTES_MAX of server/node/src/rpc/groups.rs, and all exceed its CHUNK_BYTES.
     values = {key.encode(): key.encode() + VALUE for key in KEYS[:15]}
     with quorate.connect(cluster.endpoints, **TIMEOUTS) as db:
         group = db.group("large")

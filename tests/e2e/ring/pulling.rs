@@ -5,7 +5,7 @@ use quorate_tests::command::{Ran, ask};
 
 use crate::in_process::{Cluster, local, until};
 
-/// The number of layouts that a node keeps for peers that were down (`server/src/membership/apply_layouts.rs`).
+/// The number of layouts that a node keeps for peers that were down (`server/node/src/membership/apply_layouts.rs`).
 const LAYOUTS_KEPT: u64 = 32;
 
 /// The size of the owner table for 2^8 partitions at N = 3. Every full layout is larger.

@@ -22,7 +22,7 @@ BAD = {
     "ruff": ("bad file.py", "import os\n", "F401"),
     "mypy": ("bad file.py", UNTYPED_PYTHON, "no-untyped-def"),
     "biome": ("bad file.ts", "debugger;\n", "noDebugger"),
-    "tsc": ("server/http/src/console/bad file.js", UNTYPED_JAVASCRIPT, "TS7006"),
+    "tsc": ("server/gateways/http/src/console/bad file.js", UNTYPED_JAVASCRIPT, "TS7006"),
     "shellcheck": ("bad script", "#!/usr/bin/env bash\necho $1\n", "SC2086"),
 }
 

@@ -22,8 +22,8 @@ PURE = (
     "dynamo",
     "schema",
     "schema/reports",
-    "server/admin",
-    "server/import",
+    "server/admin/operations",
+    "server/admin/import",
     "tests/sim",
     "tests/support/history",
 )
@@ -32,7 +32,7 @@ PURE = (
 COMPUTING = ("quorate-dynamo", "quorate-history", "quorate-sim", "quorate-store")
 
 # The Rust packages whose tests are about the disk.
-STORAGE = ("server/journal", "server/store")
+STORAGE = ("server/store/journal", "server/store")
 
 # The rows of the proof in the CI tier. The others are large, or repeat a fault of these rows or of tests/e2e.
 CI_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolling-restart", "malformed")

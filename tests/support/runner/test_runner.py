@@ -225,7 +225,7 @@ def test_a_bad_part_is_refused(capsys, part):
 
 
 def test_a_crate_is_found_by_name_or_folder():
-    folders = {"quorate-node": "server", "quorate-server": "server/cli"}
+    folders = {"quorate-node": "server/node", "quorate-server": "server/cli"}
     packages = [
         {"name": name, "manifest_path": ROOT / folder / "Cargo.toml", "dependencies": []}
         for name, folder in folders.items()

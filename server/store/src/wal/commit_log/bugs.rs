@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-#[path = "../../../../journal/tests/journal/disk.rs"]
+#[path = "../../../journal/tests/journal/disk.rs"]
 #[allow(dead_code)]
 mod disk;
 

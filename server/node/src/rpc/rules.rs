@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn every_method_has_a_rule() {
         let names = |rules: Rules| rules.iter().map(|(name, _)| *name).collect::<Vec<_>>();
-        assert_eq!(names(KV), methods(include_str!("../../../schema/kv.capnp")));
-        assert_eq!(names(ADMIN), methods(include_str!("../../../schema/admin.capnp")));
+        assert_eq!(names(KV), methods(include_str!("../../../../schema/kv.capnp")));
+        assert_eq!(names(ADMIN), methods(include_str!("../../../../schema/admin.capnp")));
     }
 }

@@ -384,7 +384,7 @@ fn the_ring_counts_whatever_the_configuration_says_but_a_directory_is_for_one_no
 }
 
 /// The fixture is the data directory of a one-node ring with two shards, left by killing the first version that used
-/// format 2 (`server/daemon/tests/fixtures/README.md`).
+/// format 2 (`server/node/daemon/tests/fixtures/README.md`).
 #[test]
 fn a_data_directory_of_format_2_opens_whole_and_serves() {
     let (folder, fixture) = (tempfile::tempdir().unwrap(), "tests/fixtures/data-format-2.tar.gz");

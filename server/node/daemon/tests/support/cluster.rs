@@ -1,9 +1,9 @@
 //! Test support: an in-process cluster on loopback ports and temporary directories, and a minimal client that uses the
 //! RPC schema directly instead of the client library.
 
-#[path = "../../../../tests/support/src/harness.rs"]
+#[path = "../../../../../tests/support/src/harness.rs"]
 mod harness;
-#[path = "../../../../tests/support/src/ports.rs"]
+#[path = "../../../../../tests/support/src/ports.rs"]
 mod ports;
 
 use std::{

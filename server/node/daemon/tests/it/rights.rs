@@ -113,7 +113,7 @@ fn every_method_refuses_who_may_not_call_it() {
     local(async {
         let (ann, stranger) = (connect(cluster.addresses[0], TOKENS[1]).await, cluster.client(0).await);
         let admin_of = |client: &Client| capnp::capability::Client::new(client.admin.clone().into_client_hook());
-        let count = methods(include_str!("../../../../schema/admin.capnp"));
+        let count = methods(include_str!("../../../../../schema/admin.capnp"));
         assert!(count >= 17);
         for method in 0..count {
             let refused = call(&admin_of(&ann), admin::Client::TYPE_ID, method).await.unwrap_err();
@@ -128,7 +128,7 @@ fn every_method_refuses_who_may_not_call_it() {
             ErrorCode::Unsupported
         );
 
-        assert_eq!(methods(include_str!("../../../../schema/kv.capnp")), 10, "a new method needs a case here");
+        assert_eq!(methods(include_str!("../../../../../schema/kv.capnp")), 10, "a new method needs a case here");
         for (client, expected) in [(&ann, ErrorCode::Forbidden), (&stranger, ErrorCode::Unauthenticated)] {
             for operation in [get("k"), put("k", b"v", Basis::Local), delete("k", Basis::Local)] {
                 assert_eq!(code(&client.alone(&operation).await), Some(expected));
@@ -379,7 +379,7 @@ fn an_owner_shares_its_buckets_and_can_neither_see_nor_change_anything_else() {
         }
         let admin = capnp::capability::Client::new(shop.admin.clone().into_client_hook());
         let (of_users, of_buckets) = (15, 18);
-        for method in (0..methods(include_str!("../../../../schema/admin.capnp")))
+        for method in (0..methods(include_str!("../../../../../schema/admin.capnp")))
             .filter(|at| ![of_users, of_buckets].contains(at) && !FOR_USERS.contains(at))
         {
             assert_eq!(call(&admin, admin::Client::TYPE_ID, method).await.unwrap_err().code, ErrorCode::Forbidden);
