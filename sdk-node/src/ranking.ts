@@ -11,13 +11,7 @@ import { Opcode } from './generated/codes.js';
 import { integer, itemCount, milliseconds, wellFormed } from './options.js';
 import type { EditOptions, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readCount, readValues } from './reply.js';
-import {
-  CALL_OPTIONS,
-  CHANGE_OPTIONS,
-  GROUP_OPTIONS,
-  TOP_OPTIONS,
-  VIEW_OPTIONS,
-} from './unknown-options.js';
+import { CALL_OPTIONS, CHANGE_OPTIONS, GROUP_OPTIONS, TOP_OPTIONS, VIEW_OPTIONS } from './unknown-options.js';
 
 /** Consecutive members of a ranking with their scores, the highest first. */
 export interface RankingPage<Score = number> extends Array<[member: string, score: Score]> {

@@ -164,6 +164,8 @@ async fn first_told(config: &Config, followed: Option<&Layout>) -> Result<Endpoi
             Ok(Some(Ok(answer))) => problems.push(format!("{}: it belongs to another cluster", answer.endpoint)),
             // Another node may already have received a new token.
             Ok(Some(Err(problem @ Error::Unauthenticated(_)))) => refused = Some(problem),
+            // Another node may already have been upgraded.
+            Ok(Some(Err(problem))) if problem.code() == "unsupported" => refused = Some(problem),
             Ok(Some(Err(problem))) => problems.push(problem.message().to_owned()),
             Ok(None) => break,
             Err(_) if is_last_wait => break,
