@@ -54,7 +54,9 @@ fn a_write_is_acknowledged_once_the_witness_has_it_or_its_successor() {
         for object in [written(1, "v"), overwritten(&written(1, "v"), 1, value("next"))] {
             let mut desk = distant(2);
             put_with_one_copy(&mut desk, 0, 4, has_context);
-            for held in [written(7, "older"), object] {
+            // A write that is overwritten there is announced in a further read.
+            let announced = (object != written(1, "v")).then(|| object.clone());
+            for held in [written(7, "older"), object].into_iter().chain(announced) {
                 assert!(!desk.has_reply());
                 let read = desk.local_read();
                 desk.answer(read, ReplicaReply::Record(record_of(&held)));

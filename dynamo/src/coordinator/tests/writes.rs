@@ -1,7 +1,7 @@
 //! Tests for the coordination of puts and deletes.
 
 use super::*;
-use crate::{layout::View, quorum::ACK_LEASE_MS, replica::MintBasis};
+use crate::{layout::View, quorum::ACK_LEASE_MS, replica::MintBasis, version::put::ReadContext};
 
 #[test]
 fn section_4_5_a_put_sends_to_the_others_while_it_commits_and_is_answered_at_w() {
@@ -140,7 +140,7 @@ fn a_retried_operation_is_acknowledged_by_replicas_that_have_it_now() {
 }
 
 #[test]
-fn a_write_minted_twice_reaches_everyone_and_returns_no_context() {
+fn a_write_minted_twice_reaches_everyone_and_returns_a_context_only_for_sessions() {
     let mut desk = TestCoordinator::new(2, 2);
     let local = desk.put_and_mint(Level::All);
     let (call, _) = desk.merge_at(1);
@@ -148,7 +148,8 @@ fn a_write_minted_twice_reaches_everyone_and_returns_no_context() {
     assert_eq!(desk.repairs(), [(1, written(2, "v"))]);
     desk.answer(call, ReplicaReply::Stored);
     let Outcome::Stored { context, .. } = desk.reply().outcome else { panic!() };
-    assert_eq!(context, None);
+    let seen = ReadContext { context: written(2, "v").seen().context, ..ReadContext::default() };
+    assert_eq!(context, Some(token::unseal(&token::seal(&TOKEN_KEY, &address().store_key, &seen))));
 }
 
 #[test]

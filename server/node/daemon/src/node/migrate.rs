@@ -8,7 +8,7 @@
 //!
 //! Members migrate on their own, in any order. A node listens only once it has migrated, so no check finds one midway.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, panic, thread, time::Duration};
 
 use control::{ClusterState, regions, tables::TableKind};
 use dynamo::{
@@ -164,6 +164,12 @@ fn survey(
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     };
-    let answers = stream::iter(addresses).map(ask).buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>();
-    Ok(joining::block_on(answers)?.map_err(ServeError::Migration)?.into_iter().flatten().collect())
+    let ask_all =
+        move || joining::block_on(stream::iter(addresses).map(ask).buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>());
+    // A node may be started from a thread that already runs a runtime.
+    let answers = thread::scope(|scope| {
+        let asking = thread::Builder::new().spawn_scoped(scope, ask_all).map_err(ServeError::System)?;
+        asking.join().unwrap_or_else(|cause| panic::resume_unwind(cause))
+    })?;
+    Ok(answers.map_err(ServeError::Migration)?.into_iter().flatten().collect())
 }
