@@ -1,7 +1,7 @@
 //! Tests for the coordination of puts and deletes.
 
 use super::*;
-use crate::{layout::View, quorum::ACK_LEASE_MS, replica::MintBasis, version::put::ReadContext};
+use crate::{layout::View, quorum::ACK_LEASE_MS, replica::MintBasis};
 
 #[test]
 fn section_4_5_a_put_sends_to_the_others_while_it_commits_and_is_answered_at_w() {
