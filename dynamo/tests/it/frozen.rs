@@ -137,7 +137,6 @@ fn staged_changes() {
     for (change, key, fields) in [
         (Change::Join(member), "0 16:7", "0 16:7 0 4:100 n z 4:1 h:1"),
         (Change::Leave(node), "0 16:7", "1 16:7"),
-        (Change::Lost(node), "2 16:7", "3 16:7"),
         (Change::Reweight { node, weight: 50 }, "3 16:7", "4 16:7 4:50"),
         (Change::Zone { node, zone: "z".into() }, "4 16:7", "5 16:7 z"),
         (Change::Addresses { node, addresses }, "5 16:7", "6 16:7 4:1 h:1"),
@@ -150,9 +149,15 @@ fn staged_changes() {
         staged.stage(change, Timestamp { clock: 3, node: NodeId(4) }).unwrap();
         assert_frozen!(StagedChanges, staged, &format!("1 1 8:1 16:2 4:1 {key} 8:3 16:4 1 {fields}"));
     }
-    let mut staged = StagedChanges::default();
-    staged.stage(Change::Replace { old: NodeId(6), new: node }, Timestamp { clock: 3, node: NodeId(4) }).unwrap();
-    assert_frozen!(StagedChanges, staged, "1 0 4:2  0 16:6 8:3 16:4 1 1 16:6  1 16:7 8:3 16:4 1 2 16:6 16:7");
+    // These also stage the old node's leave.
+    for (change, fields) in [
+        (Change::Replace { old: NodeId(6), new: node }, "1 16:7 8:3 16:4 1 2 16:6 16:7"),
+        (Change::Lost(NodeId(6)), "2 16:6 8:3 16:4 1 3 16:6"),
+    ] {
+        let mut staged = StagedChanges::default();
+        staged.stage(change, Timestamp { clock: 3, node: NodeId(4) }).unwrap();
+        assert_frozen!(StagedChanges, staged, &format!("1 0 4:2  0 16:6 8:3 16:4 1 1 16:6  {fields}"));
+    }
     let undone = bytes("1 0 4:1 7 8:3 16:4 0");
     assert_eq!(StagedChanges::decode(&undone).unwrap().encode(), undone);
 }

@@ -47,6 +47,7 @@ pub struct Source<'m> {
 }
 
 /// The place in a message that a value is written to.
+#[allow(clippy::large_enum_variant, reason = "it lives only on the stack, for one write")]
 pub enum Target<'m> {
     Message(dynamic_struct::Builder<'m>),
     Field(dynamic_struct::Builder<'m>, schema::Field),

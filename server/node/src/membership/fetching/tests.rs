@@ -140,7 +140,7 @@ const LIES: [(&str, Lie); 8] = [
         piece.bytes.truncate(50);
         piece.total += offset;
     }),
-    ("the layout is truncated", |_, piece| {
+    ("the data is truncated", |_, piece| {
         piece.bytes.truncate(50);
         piece.total = 50;
     }),
