@@ -230,7 +230,7 @@ def test_a_crate_is_found_by_name_or_folder():
         {"name": name, "manifest_path": ROOT / folder / "Cargo.toml", "dependencies": []}
         for name, folder in folders.items()
     ]
-    assert {find_crate(name, packages).name for name in ("node", "quorate_node", "server/")} == {"quorate-node"}
+    assert {find_crate(name, packages).name for name in ("node", "quorate_node", "server/node/")} == {"quorate-node"}
     assert find_crate("other", packages) is None
 
 
