@@ -163,7 +163,7 @@ impl State {
     }
 
     /// When an empty state lost its TTL. Removing the last entry is no delete, and keeps the record of the TTL.
-    fn deleted_at(&self) -> Option<u64> {
+    pub(super) fn deleted_at(&self) -> Option<u64> {
         self.lane(SET_LANE).filter(|mark| mark.operation.sequence == 0).map(|mark| mark.tick).max()
     }
 
@@ -173,7 +173,7 @@ impl State {
     }
 
     /// Records the expiry after an attempt that was just applied, and the latest of the `endings`. `before` is `None`
-    /// if the key had no value.
+    /// if the key had neither a value nor a delete.
     pub(super) fn record_expiry(
         &mut self,
         attempt: &Attempt,

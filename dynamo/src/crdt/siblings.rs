@@ -262,6 +262,8 @@ impl JoinedState {
             return Err(wrong_kind(None, update.kind));
         }
         let kept_expiry = self.expiry.filter(|_| self.state.kind().is_some());
+        // Other replicas may still have the deleted TTL, so the first one after a delete counts as shortened.
+        let expiry_before = kept_expiry.or_else(|| self.state.deleted_at().map(Expiry::unset));
         if self.expiry.is_none() {
             self.state.born = now;
         }
@@ -291,7 +293,7 @@ impl JoinedState {
             None if expires == 0 => Expiry::unset(last_clock),
             Some(_) | None => Expiry::set(expires, attempt.clock),
         };
-        self.state.record_expiry(attempt, kept_expiry, expiry, &endings);
+        self.state.record_expiry(attempt, expiry_before, expiry, &endings);
         self.state.record_fallback_put(update, attempt);
         let updated = Updated { retained, ..Updated::new(&self.state, expiry.expires()) };
         Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })

@@ -198,6 +198,19 @@ fn an_update_after_a_delete_that_its_replica_missed_does_not_inherit_the_ttl() {
 }
 
 #[test]
+fn a_deleted_ttl_does_not_extend_the_next_incarnation() {
+    for kind in KINDS {
+        for (stale_clock, expected) in [(350, None), (450, Some((1, 0)))] {
+            let ([mut a, mut b], mut stale, mut current) = deleted(kind);
+            mint(&mut current, &mut b, &addition(kind, "brief"), 300, 400);
+            mint(&mut stale, &mut a, &addition(kind, "stale"), stale_clock, 0);
+            stale.merge(&current);
+            assert_eq!(found(&stale, kind, 500), expected, "{kind:?}, at {stale_clock}");
+        }
+    }
+}
+
+#[test]
 fn a_ttl_stays_unless_a_delete_has_seen_it_and_came_before_the_update() {
     for kind in KINDS {
         // The clock and the expiry of each update.

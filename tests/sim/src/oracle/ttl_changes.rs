@@ -52,7 +52,8 @@ impl Oracle {
             if before.iter().all(|(_, life)| life.low != end) {
                 (ttl.set, ttl.shortened_low) = (version.clock, if is_shorter { version.clock } else { 0 });
             }
-            if end < Lifetime::latest(before).high {
+            let follows_delete = before.iter().any(|(it, _)| self.keys[key].minted[*it].expires == EXPIRES_EMPTIED);
+            if follows_delete || end < Lifetime::latest(before).high {
                 ttl.shortened_high = ttl.shortened_high.max(version.clock);
             }
         }
