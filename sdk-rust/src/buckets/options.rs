@@ -71,17 +71,30 @@ pub(super) async fn set_on(
 ) -> Result<Options, Error> {
     let reaches_all = survey.silent.is_empty() && !client.shared().layout_and_rules().1.is_linked;
     let mode = if reaches_all { ChangeMode::Apply } else { ChangeMode::Override };
+    let before = match survey.silent.is_empty() {
+        true => None,
+        false => Some(ask_in_turn(client, survey, name, change, ChangeMode::Check).await?),
+    };
     let options = ask_in_turn(client, survey, name, change, mode).await?;
+    // A node that missed the survey may only be slow, and must have the change before the caller relies on it. One that
+    // hangs delays only the call that makes the change, not every start of an application.
+    let has_changed = before.is_some_and(|before| differ(before, options));
+    let nodes = survey.proposers().into_iter().chain(survey.silent.iter().copied().filter(|_| has_changed));
     // Most nodes have received the change by now, and do nothing. One that fails here gets it from the others.
     let request = OptionsRequest::Change { bucket: name.to_owned(), change, mode: ChangeMode::Apply };
     let tell = async |node| client.node(node).timeout(timeout(client)).bucket_options(&request).await;
-    for error in join_all(survey.proposers().into_iter().map(tell)).await.into_iter().filter_map(Result::err) {
+    for error in join_all(nodes.map(tell)).await.into_iter().filter_map(Result::err) {
         tracing::warn!(bucket = name, "a node has not confirmed the bucket's options: {}", error.message());
     }
     if change.max_bytes.is_some_and(|wanted| (1..wanted).contains(&options.max_bytes)) {
         tracing::warn!(bucket = name, "an operator's quota of {} bytes applies, not max_bytes", options.max_bytes);
     }
     Ok(options)
+}
+
+fn differ(one: Options, other: Options) -> bool {
+    let settable = |it: Options| (it.max_bytes, it.when_full, it.compression, it.feed_ms, it.deletion_protection);
+    settable(one) != settable(other)
 }
 
 /// Tries the nodes in turn until one accepts the change or rejects it permanently. The request is idempotent.
