@@ -1,6 +1,8 @@
 //! Tests for how nodes agree on the cluster version and settings during upgrades. The tests impersonate peers that run
 //! other releases.
 
+use std::net::SocketAddr;
+
 use dynamo::{
     custody::{Custody, SETTING_FALLBACKS},
     ident::NodeId,
@@ -16,7 +18,7 @@ use schema::convert::{
     CommitResult, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role, SETTINGS_BYTES_MAX, SetBucket,
     SettingsReply, SettingsRequest, decode_peer_results, encode_peer_operations, read_reply, write_request,
 };
-use server::first_layout;
+use server::{first_layout, membership::founding::new_id};
 use wire::ConnectionHandle;
 
 use crate::cluster::{Client, Cluster, Options, address, local, open, until, versions};
@@ -57,6 +59,16 @@ impl Peer {
         epoch: u64,
     ) -> Result<Self, Failure> {
         let ring = cluster.client(to).await.hello.cluster;
+        Self::introduce(cluster.addresses[to], ring, node, release, epoch).await
+    }
+
+    async fn introduce(
+        to: SocketAddr,
+        ring: u128,
+        node: NodeId,
+        release: Release,
+        epoch: u64,
+    ) -> Result<Self, Failure> {
         let (directory, address, reported) = match release {
             Release::Ancient => (1, "127.0.0.1:1", None),
             Release::OldJoining => (0, "", Some(PREVIOUS)),
@@ -78,7 +90,7 @@ impl Peer {
         };
         let (client, credentials) = ("quorate/0.1.0".to_owned(), proof.as_bytes().to_vec().into());
         let hello = HelloRequest { role: Role::PeerBulk, peer: Some(peer), client, credentials, ..versions(1, 1) };
-        let (node, connection) = open(cluster.addresses[to]).await;
+        let (node, connection) = open(to).await;
         let mut request = node.hello_request();
         hello.encode(request.get().init_request());
         let response = request.send().promise.await.unwrap();
@@ -300,8 +312,11 @@ fn a_founder_that_has_met_no_member_stops_none() {
     local(async {
         let mut cluster = Cluster::plan(options(2, 5));
         cluster.start_node(0);
-        let layout = first_layout(&cluster.source(0).load().unwrap(), cluster.client(0).await.hello.node).unwrap();
-        let refused = Peer::connect(&cluster, 0, layout.members[1].id, Release::Ancient).await;
+        // It serves no client yet, so its identity comes from its configuration.
+        let config = cluster.source(0).load().unwrap();
+        let layout = first_layout(&config, new_id(&config).unwrap()).unwrap();
+        let refused =
+            Peer::introduce(cluster.addresses[0], layout.cluster, layout.members[1].id, Release::Ancient, 0).await;
         assert_eq!(refused.err().map(|failure| failure.code), Some(ErrorCode::Unavailable));
     });
 }
