@@ -2,8 +2,9 @@
 
 import threading
 
-import quorate
 from conftest import NODE_SETTINGS
+
+import quorate
 from quorate.testing import LocalCluster
 
 
