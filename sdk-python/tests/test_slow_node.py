@@ -10,6 +10,10 @@ from quorate.testing import LocalCluster
 
 def test_a_change_of_options_waits_for_a_slow_node_and_its_repeat_does_not():
     with LocalCluster(3, settings=NODE_SETTINGS) as cluster, quorate.connect(cluster.endpoints, timeout=600) as db:
+        # Connects to every node: one that does not complete a handshake counts as down, not as slow.
+        for key in range(50):
+            db.put(str(key), "value", level="all")
+        db.ensure_bucket("other", feed="1d")
         resumed = threading.Event()
 
         def resume():
