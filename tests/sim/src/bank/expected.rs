@@ -29,7 +29,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I3, Bug::WitnessSkipsCatchUp, 87),
     (Invariant::I3, Bug::RemoveWithoutRead, 7),
     (Invariant::I4, Bug::RetryMakesSibling, 0),
-    (Invariant::I5, Bug::ActorWithoutNonce, 0),
+    (Invariant::I5, Bug::ActorWithoutNonce, 28),
     (Invariant::I6, Bug::PutReturnsWholeContext, 0),
     (Invariant::I6, Bug::AcceptForeignContext, 1),
     (Invariant::I7, Bug::RebuildFromOne, 8),
