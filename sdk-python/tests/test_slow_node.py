@@ -8,7 +8,7 @@ import quorate
 from quorate.testing import LocalCluster
 
 
-def test_a_change_of_options_waits_for_a_slow_node_and_its_repeat_does_not():
+def test_a_change_of_options_waits_for_a_slow_node_and_its_repeat_does_not() -> None:
     with LocalCluster(3, settings=NODE_SETTINGS) as cluster, quorate.connect(cluster.endpoints, timeout=600) as db:
         # Connects to every node: one that does not complete a handshake counts as down, not as slow.
         for key in range(50):
@@ -16,7 +16,7 @@ def test_a_change_of_options_waits_for_a_slow_node_and_its_repeat_does_not():
         db.ensure_bucket("other", feed="1d")
         resumed = threading.Event()
 
-        def resume():
+        def resume() -> None:
             resumed.set()
             cluster.resume(2)
 
