@@ -6,7 +6,7 @@
 //! ballast              deleted when the disk is full, so that deletes can still be written
 //! RESERVATION          the identity that `quorate init` reserved, until the store has been created
 //! founding/            a new store that is not complete; replaced at the next attempt
-//! data/FORMAT          the directory's format, for people and for other versions of the software
+//! data/FORMAT          the directory's format, for people and for other releases ([`crate::migrate`])
 //! data/node/           LMDB: the node's identity, its layouts, and other metadata entries
 //! data/shard-0/ …      LMDB: records, partition rows, hash trees
 //! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`crate::scrub::salvage`])
@@ -19,16 +19,6 @@
 //!
 //! A new store is built under another name and renamed when it is complete. So an incomplete store can't be mistaken
 //! for a damaged one: anything that is missing from `data` was lost.
-//!
-//! Format 2 had no journals. Opening such a directory creates them, and updates the format number last. Nothing is
-//! written to a journal before that, so an interrupted migration starts over, or is ignored by a release that knows
-//! only format 2.
-//!
-//! Data of formats 3 and 4 is valid in format 5. Every shard first gets an empty `blocks` table, which those formats
-//! ignore. Then the format number changes, and only then are the journals replayed, which writes blocks.
-//!
-//! Formats 6 to 8 are format 5 at cluster versions 3 to 5 ([`dynamo::upgrade`]). Only [`Directory::prepare`] sets them.
-//! Opening a directory never does, because that would prevent a rollback, even after an offline dump.
 
 use std::{
     cell::Cell,
@@ -58,35 +48,13 @@ use crate::{
         tables::{Environment, Tables},
         traits::Journalled,
     },
+    migrate::Format,
     wal::{
         commit_log,
         recovery::{self, RecoveredJournal, ReplayLimits},
         shared_tables::{SharedTables, has_failed},
     },
 };
-
-/// The format of the directory as a whole: names, tables, metadata entries. New directories have it, and older ones are
-/// migrated to it.
-const FORMAT_LINE: &str = "quorate data directory, format 5";
-
-/// The format of a directory that is prepared for cluster version 3.
-const FORMAT_LINE_6: &str = "quorate data directory, format 6";
-
-/// The format of a directory that is prepared for [`ClusterVersion::OLDEST`].
-const FORMAT_LINE_7: &str = "quorate data directory, format 7";
-
-/// The format of a directory that is prepared for [`ClusterVersion::CONDITIONS`].
-const FORMAT_LINE_8: &str = "quorate data directory, format 8";
-
-/// The format without blocks of records.
-const FORMAT_LINE_4: &str = "quorate data directory, format 4";
-
-/// The format without packed records and without deltas in journals.
-const FORMAT_LINE_3: &str = "quorate data directory, format 3";
-
-/// The format without journals.
-const FORMAT_LINE_2: &str = "quorate data directory, format 2";
-const FORMAT_FILE: &str = "FORMAT";
 
 const DATA: &str = "data";
 const FOUNDING: &str = "founding";
@@ -125,9 +93,8 @@ pub(crate) struct Directory {
     pub(crate) root: PathBuf,
     pub(crate) identity: StoreIdentity,
     pub(crate) ballast: Arc<Ballast>,
+    pub(crate) format: Format,
     node: SharedTables<Environment>,
-    /// As it was when the directory was opened.
-    format: Format,
     _lock: Lock,
 }
 
@@ -147,7 +114,7 @@ impl Directory {
         // The process that created the parent folders or renamed the store may have ended before that was durable.
         filesystem::sync_directory(&root)?;
         filesystem::sync_parents(&root)?;
-        let format = check_format(&root.join(DATA).join(FORMAT_FILE))?;
+        let format = Format::read(&root.join(DATA))?;
         close_to_others(&root.join(DATA));
         let path = root.join(DATA).join("node");
         if !path.join(DATA_FILE).exists() {
@@ -160,7 +127,7 @@ impl Directory {
         let identity = read_identity(&path, &node)?;
         check_owner(&root, config, &identity)?;
         let ballast = Arc::new(Ballast::take(root.join(BALLAST_FILE)));
-        Ok(Self { root, identity, ballast, node: SharedTables::new(node), format, _lock: lock })
+        Ok(Self { root, identity, ballast, format, node: SharedTables::new(node), _lock: lock })
     }
 
     /// Whether a store was ever created in a directory, even if it is damaged by now.
@@ -183,7 +150,7 @@ impl Directory {
         }
         let root = create(directory)?;
         let _lock = Lock::take(&root)?;
-        check_format(&root.join(DATA).join(FORMAT_FILE))?;
+        Format::read(&root.join(DATA))?;
         let path = root.join(DATA).join("node");
         if !path.join(DATA_FILE).exists() {
             return Err(OpenError::Missing { path: path.join(DATA_FILE) });
@@ -231,9 +198,7 @@ impl Directory {
         let limits = ReplayLimits { overlay_bytes, file_bytes: map_bytes, shards };
         let open = |shard| recovery::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
         let opened = self.in_parallel(0..shards, open)?;
-        if self.format == Format::WithoutBlocks {
-            self.write_format()?;
-        }
+        self.format.after_tables()?;
         let replay = |(shard, tables)| {
             let opened = Cell::new(Some(tables));
             recovery::with_space(map_bytes, |map_bytes| {
@@ -271,48 +236,17 @@ impl Directory {
         limits: ReplayLimits,
     ) -> Result<RecoveredJournal, OpenError> {
         let identity = journal_identity(&self.identity, number);
-        if self.format == Format::WithoutJournals {
-            commit_log::create(tables, identity)?;
-        }
+        self.format.before_journal(tables, identity)?;
         recovery::open(tables, identity, limits)
     }
 
-    /// To be called when all journals are open, before anything is written to them.
-    pub(crate) fn raise_format(&self) -> Result<(), OpenError> {
-        if self.format == Format::WithoutJournals {
-            self.write_format()?;
-        }
-        Ok(())
-    }
-
-    /// The cluster version that the directory was prepared for when it was opened.
-    pub(crate) fn prepared_at_open(&self) -> ClusterVersion {
-        match self.format {
-            Format::Prepared(version) => version,
-            Format::Current | Format::WithoutBlocks | Format::WithoutJournals => ClusterVersion::UNSET,
-        }
-    }
-
-    /// Durably makes programs refuse the directory that don't support `version`. On a full disk the ballast is released
-    /// to make space for that.
+    /// Runs [`Format::prepare`]. On a full disk the ballast is released to make space for that.
     pub(crate) fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
-        let line = match version {
-            ClusterVersion::OLDEST => FORMAT_LINE_7,
-            ClusterVersion::CONDITIONS => FORMAT_LINE_8,
-            _ => unreachable!("cluster version {version} has no directory format of its own"),
-        };
-        let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{line}\n"));
+        let write = || self.format.prepare(version);
         match write() {
             Err(OpenError::Io { source, .. }) if is_out_of_space(&source) && self.ballast.release() => write(),
             written => written,
         }
-    }
-
-    fn write_format(&self) -> Result<(), OpenError> {
-        filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE}\n"))?;
-        let path = self.root.display();
-        tracing::info!(%path, "the data directory was migrated to a new format; older versions can no longer open it");
-        Ok(())
     }
 
     /// Opens the environment of a shard and checks that it belongs to this directory.
@@ -351,7 +285,7 @@ impl Directory {
         let parts = (0..self.identity.shards).map(|shard| shard_path(&data, shard)).chain([data.join("hints")]);
         let mut paths = vec![data.clone(), data.join("node").join(DATA_FILE)];
         paths.extend(parts.flat_map(|part| [part.clone(), part.join(commit_log::FOLDER)]));
-        Ok((paths, data.join(FORMAT_FILE)))
+        Ok((paths, Format::file(&data)))
     }
 
     /// A metadata entry that every node has had since its directory was created.
@@ -527,7 +461,7 @@ fn create_store(root: &Path, config: &StoreConfig, layout: &[u8], create_hints: 
         create_shard(&founding, &identity, shard, config.map_bytes(shards))?;
     }
     create_hints(config, root, &founding, &identity)?;
-    filesystem::write_durably(&founding.join(FORMAT_FILE), &format!("{FORMAT_LINE}\n"))?;
+    Format::create(&founding)?;
     filesystem::sync_directory(&founding)?;
     fs::rename(&founding, root.join(DATA)).map_err(OpenError::io(root, "could not move the new store into place"))
 }
@@ -545,38 +479,6 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
     commit_log::create(&tables, journal_identity(identity, shard))?;
     drop(tables);
     filesystem::sync_directory(&path)
-}
-
-/// The formats that can be opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Format {
-    Prepared(ClusterVersion),
-    Current,
-    WithoutBlocks,
-    WithoutJournals,
-}
-
-/// Refuses a directory of another format.
-fn check_format(path: &Path) -> Result<Format, OpenError> {
-    let text = match fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(OpenError::Missing { path: path.to_owned() });
-        }
-        Err(error) => return Err(OpenError::io(path, "could not read the format")(error)),
-    };
-    match text.lines().next().unwrap_or_default() {
-        FORMAT_LINE_8 => Ok(Format::Prepared(ClusterVersion::CONDITIONS)),
-        FORMAT_LINE_7 => Ok(Format::Prepared(ClusterVersion::OLDEST)),
-        FORMAT_LINE | FORMAT_LINE_6 => Ok(Format::Current),
-        FORMAT_LINE_3 | FORMAT_LINE_4 => Ok(Format::WithoutBlocks),
-        FORMAT_LINE_2 => Ok(Format::WithoutJournals),
-        found => Err(OpenError::OtherFormat {
-            path: path.to_owned(),
-            found: format!("{found:?}"),
-            known: format!("{FORMAT_LINE_8:?}"),
-        }),
-    }
 }
 
 fn check_owner(root: &Path, config: &StoreConfig, identity: &StoreIdentity) -> Result<(), OpenError> {

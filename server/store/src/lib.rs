@@ -17,6 +17,7 @@
 //! | `hints`, `scrub` | hinted handoff, with its own environment and writer; finding and repairing damage in a shard |
 //! | `shard` | a shard's shared state and its writer thread |
 //! | `merkle`, `index`, `feed`, `directory` | a shard's Merkle trees and their change log; its indexes and rankings; its logs of changed keys; creating and identifying the data directory |
+//! | `migrate` | the formats of the data directory, and the steps from older ones |
 //! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads, prefetching, and compaction |
 //! | `lmdb` | tables, the page reader, the checks before a write, space accounting |
 //! | `group_commit`, `recent_writes`, `recent_reads` | the queue in front of a writer and its replies; the log that watches read; the reads that eviction considers |
@@ -50,6 +51,7 @@ mod index;
 mod limits;
 mod lmdb;
 mod merkle;
+mod migrate;
 mod recent_reads;
 mod recent_writes;
 mod scrub;

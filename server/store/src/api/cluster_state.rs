@@ -193,7 +193,7 @@ impl Store {
 
     /// The cluster version that a program had to support to open the directory, when this one did.
     pub fn prepared_at_open(&self) -> ClusterVersion {
-        self.directory.prepared_at_open()
+        self.directory.format.prepared()
     }
 
     /// Prepares the directory for a higher, supported version, durably: older releases refuse it from now on.

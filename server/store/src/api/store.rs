@@ -132,7 +132,7 @@ impl Store {
             drop((journals, store, ballast));
             return Self::open_with(config, false);
         }
-        store.directory.raise_format()?;
+        store.directory.format.after_journals()?;
         store.shards().for_each(Shard::find_indexes);
         store.enable_formats(store.prepared_at_open());
         store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;

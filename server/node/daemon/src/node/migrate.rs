@@ -3,7 +3,7 @@
 //!
 //! 1. [`check`] changes nothing. It refuses while a node of any region runs below that version, because nodes that do
 //!    not support a version exit when they meet it.
-//! 2. Opening the store takes formats 2 to 4 to format 5. Offline tools share that step.
+//! 2. The store's `migrate` module takes formats 2 to 4 to format 5, in offline tools too.
 //! 3. [`raise`] prepares the directory and then stores the version, as finalization does.
 //!
 //! Members migrate on their own, in any order. A node listens only once it has migrated, so no check finds one midway.
