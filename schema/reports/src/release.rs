@@ -2,6 +2,8 @@
 
 use std::sync::OnceLock;
 
+use dynamo::upgrade::NodeVersions;
+
 /// The version number of this release.
 pub const NUMBER: &str = env!("CARGO_PKG_VERSION");
 
@@ -25,4 +27,11 @@ pub fn split(version: &str) -> (&str, Option<&str>) {
 /// The software identifier in the handshake.
 pub fn software() -> String {
     format!("quorate/{}", version())
+}
+
+/// The versions that count for a node, given the [`software`] and the versions in its handshake.
+///
+/// Release 0.3.0 reports cluster version 4 too, but lacks messages that this release sends at that version.
+pub fn peer_versions(software: &str, reported: Option<NodeVersions>) -> NodeVersions {
+    reported.filter(|_| !software.starts_with("quorate/0.3.")).unwrap_or(NodeVersions::UNSET)
 }

@@ -288,7 +288,7 @@ async fn open_at(
     }
     membership.clock.sample(member.id, sent_tick, reply.get_system_ms(), hello.header.wall_ms);
     membership.clock.offer_agreed(member.id, sent_tick, &hello.header);
-    let versions = hello.versions.unwrap_or(NodeVersions::UNSET);
+    let versions = release::peer_versions(&hello.server, hello.versions);
     membership.check_supported(member.id, &member.name, versions.supported).map_err(ConnectError::PeerRejected)?;
     if hello.header.epoch > known.ring.epoch() {
         membership.fetch_layout(hello.header.epoch, Some(hello.node));

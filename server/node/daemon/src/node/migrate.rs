@@ -2,7 +2,8 @@
 //! steps, and the next one repeats whatever a crash has left undone:
 //!
 //! 1. [`check`] changes nothing. It refuses while a node of any region runs below that version, because nodes that do
-//!    not support a version exit when they meet it.
+//!    not support a version exit when they meet it. Release 0.3.0 counts as such a node, so clusters at that version
+//!    are checked too.
 //! 2. The store's `migrate` module takes formats 2 to 4 to format 5, in offline tools too.
 //! 3. [`raise`] prepares the directory and then stores the version, as finalization does.
 //!
@@ -20,7 +21,7 @@ use dynamo::{
     upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
-use reports::upgrade::ROLLBACK_RELEASE;
+use reports::{release, upgrade::ROLLBACK_RELEASE};
 use schema::convert::HelloReply;
 use server::{
     config::Config,
@@ -36,25 +37,25 @@ use crate::regions::client::addresses_of;
 /// How long a node has to answer before a migration takes it for stopped.
 const MIGRATION_WAIT: Duration = Duration::from_secs(5);
 
-/// The same for a founder, whose fellow founders may not exist yet.
-const FOUNDING_WAIT: Duration = Duration::from_secs(1);
+/// The same at other starts, which a silent node must not hold up for long.
+const START_WAIT: Duration = Duration::from_secs(1);
 
 /// The maximum number of nodes that are asked at once.
 const CALLS_MAX: usize = 256;
 
-/// Fails if the data directory must be migrated, but a reachable node of its cluster rules that out.
+/// Fails if a reachable node of the cluster is too old for this release. Later cluster versions have no such node.
 pub(super) fn check(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<(), ServeError> {
     let Some(stored) = Store::read_cluster(&config.data, stored_name(TableKind::Settings))? else { return Ok(()) };
     // The oldest directories have no settings. Damage is reported when the store is opened.
     let settings = Settings::decode(&stored.table).unwrap_or_default();
-    let Some(layout) = Layout::decode(&stored.layout).ok().filter(|_| settings.version() < ClusterVersion::OLDEST)
+    let Some(layout) = Layout::decode(&stored.layout).ok().filter(|_| settings.version() <= ClusterVersion::OLDEST)
     else {
         return Ok(());
     };
     let known = regions::Membership::of(&settings);
     let remote = known.iter().flat_map(regions::Membership::others).flat_map(addresses_of).map(String::as_str);
     let addresses = other_members(&layout, me).chain(joining::seeds(config)).chain(remote);
-    survey(config, tls, addresses.collect(), true).map(drop)
+    survey(config, tls, addresses.collect(), settings.version() < ClusterVersion::OLDEST).map(drop)
 }
 
 /// Durably raises the node to the oldest version that it can run, unless it has that already.
@@ -122,16 +123,19 @@ impl Founding {
 
 /// The versions of a node that has answered, or why this release can't run beside it.
 pub(super) fn versions_of(hello: &HelloReply) -> Result<NodeVersions, String> {
-    let versions = hello.versions.unwrap_or(NodeVersions::UNSET);
+    let versions = release::peer_versions(&hello.server, hello.versions);
     let oldest = ClusterVersion::OLDEST;
     // A node that is prepared has only to learn of the version.
     if versions.prepared >= oldest {
         return Ok(NodeVersions { cluster: versions.cluster.max(oldest), ..versions });
     }
+    let cause = match hello.versions.is_some_and(|reported| reported.prepared >= oldest) {
+        true => format!("a release before {ROLLBACK_RELEASE}, which can't run beside this one"),
+        false => format!("below cluster version {oldest}, which this release needs"),
+    };
     Err(format!(
-        "node {} ({}) runs below cluster version {oldest}, which this release needs; nothing was changed. Stop every \
-         node of every region, then start them all with this release. To avoid downtime, upgrade to \
-         {ROLLBACK_RELEASE} first, and run its `quorate upgrade finalize`",
+        "node {} ({}) runs {cause}; nothing was changed. Stop every node of every region, then start them all with \
+         this release. To avoid downtime, upgrade to {ROLLBACK_RELEASE} first, and run its `quorate upgrade finalize`",
         hello.name, hello.server
     ))
 }
@@ -150,7 +154,7 @@ fn survey(
 ) -> Result<Vec<NodeVersions>, ServeError> {
     // Under its own identity, the others would check this node's data directory.
     let stranger = drawn_id().map_err(ServeError::System)?;
-    let wait = if is_migration { MIGRATION_WAIT } else { FOUNDING_WAIT };
+    let wait = if is_migration { MIGRATION_WAIT } else { START_WAIT };
     // The operator may turn TLS on together with the upgrade, while older nodes still run without it.
     let may_be_plain = is_migration || config.tls.optional;
     let ask = |address| async move {

@@ -14,7 +14,7 @@ use dynamo::{
     departures::Departure,
     ident::NodeId,
     operation::{ErrorCode, Failure},
-    upgrade::{ClusterVersion, NodeVersions},
+    upgrade::ClusterVersion,
 };
 use reports::release;
 use schema::{
@@ -156,7 +156,8 @@ impl HelloService {
             return Err(locked_out(known.name_of(peer.node)));
         }
         self.driver.note_reported_epoch(peer.epoch, Some(peer.node));
-        let (versions, own) = (peer.versions.unwrap_or(NodeVersions::UNSET), node.membership.own_versions());
+        let versions = release::peer_versions(&request.client, peer.versions);
+        let own = node.membership.own_versions();
         let name =
             known.index_of(peer.node).map_or_else(|| peer.node.to_string(), |_| known.name_of(peer.node).to_owned());
         node.membership.check_supported(peer.node, &name, versions.supported).map_err(|failure| {
@@ -441,7 +442,8 @@ fn authenticate<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r P
 /// Each region must be able to read the records of the other.
 fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<RemoteNode, Failure> {
     let peer = authenticate(node, request)?;
-    let (theirs, own) = (peer.versions.unwrap_or(NodeVersions::UNSET), node.membership.own_versions());
+    let theirs = release::peer_versions(&request.client, peer.versions);
+    let own = node.membership.own_versions();
     if !own.cluster.admits(theirs.supported) || !theirs.cluster.admits(own.supported) {
         let message = "one of the two regions does not support the cluster version of the other; upgrade it";
         return Err(Failure::new(ErrorCode::Unsupported, message));

@@ -36,6 +36,8 @@ const PREVIOUS: NodeVersions = NodeVersions {
 enum Release {
     /// It reports no versions.
     Ancient,
+    /// Release 0.3.0, which reports the same versions as the previous release.
+    BeforePrevious,
     /// A joining node of the previous release, which has no data directory yet.
     OldJoining,
     Reporting(NodeVersions),
@@ -71,6 +73,7 @@ impl Peer {
     ) -> Result<Self, Failure> {
         let (directory, address, reported) = match release {
             Release::Ancient => (1, "127.0.0.1:1", None),
+            Release::BeforePrevious => (1, "127.0.0.1:1", Some(PREVIOUS)),
             Release::OldJoining => (0, "", Some(PREVIOUS)),
             Release::Reporting(versions) => (1, "127.0.0.1:1", Some(versions)),
         };
@@ -88,7 +91,8 @@ impl Peer {
             address: address.to_owned(),
             versions: reported,
         };
-        let (client, credentials) = ("quorate/0.1.0".to_owned(), proof.as_bytes().to_vec().into());
+        let software = if matches!(release, Release::BeforePrevious) { "quorate/0.3.0+5880542b" } else { "test" };
+        let (client, credentials) = (software.to_owned(), proof.as_bytes().to_vec().into());
         let hello = HelloRequest { role: Role::PeerBulk, peer: Some(peer), client, credentials, ..versions(1, 1) };
         let (node, connection) = open(to).await;
         let mut request = node.hello_request();
@@ -264,6 +268,7 @@ fn finalizing_disconnects_and_refuses_old_releases() {
         let refusal =
             async |release| Peer::connect(&cluster, 0, STRANGER, release).await.err().map(|failure| failure.code);
         assert_eq!(refusal(Release::Ancient).await, Some(ErrorCode::Corrupt));
+        assert_eq!(refusal(Release::BeforePrevious).await, Some(ErrorCode::Corrupt));
         assert_eq!(refusal(Release::OldJoining).await, None);
         let connected = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(PREVIOUS)).await.unwrap();
         assert_eq!(finalize(&cluster.client(0).await).await, Ok(ClusterVersion::NEWEST));
