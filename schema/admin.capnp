@@ -47,7 +47,7 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Has the properties of one bucket decided at once, unless others are staged for it. For its owners, too.
   finalizeUpgrade @19 (request :FinalizeRequest) -> (reply :FinalizeReply);
   # Raises the cluster version to the newest one that the members support, after which no node can go back to an older
-  # release. Every member must reply and support it. Any node of release 0.2.0 or later will do; it may be repeated.
+  # release. Every member must reply and support it. Any node will do; it may be repeated.
   reaping @20 (request :JsonRequest) -> (reply :JsonReply);
   # The state of automatic reaping on this node; starts an audit, on request (schema/reports/src/reap.rs).
   settings @21 (request :JsonRequest) -> (reply :JsonReply);
@@ -557,7 +557,7 @@ struct UsersRequest @0xcd074da2f1e9ec4e {
     bucket @3 :BucketLimits;
     # Replaces the limits of a bucket.
     requireToken @4 :Text;
-    # From now on this user must show a token. From cluster version 3 on, that is so for a user who is created with one.
+    # From now on this user must show a token. That is so for a user who is created with one.
     allowCertificate @5 :Text;
     # From now on a certificate with this user's name is enough, too.
   }
@@ -668,9 +668,9 @@ struct ExportRequest @0xd41b7e92c6a3f058 {
   known @4 :Data;
   # Records whose bytes the caller does not need, ascending: the first 8 bytes of the store key, then `digest`, big-endian.
   withGuards @5 :Bool;
-  # The caller can decode fences and pins, as releases from 0.3.0 on do.
+  # The caller can decode fences and pins. It must be true.
   keys @6 :Data;
-  # Ascending store keys. If there are any, only these are read, from the partition of the first. Needs cluster version 4.
+  # Ascending store keys. If there are any, only these are read, from the partition of the first.
 }
 
 struct ExportedRecord @0xb86c20f5d9e7143a {

@@ -24,7 +24,7 @@ struct RequestHeader @0xd6a3b9158c0f7e21 {
 }
 
 struct NodeVersions @0xb6e3f49a27c5d810 {
-  # What a node reports for rolling upgrades (docs/guides/upgrading.md). Nodes before release 0.2.0 report none.
+  # What a node reports for rolling upgrades (docs/guides/upgrading.md).
   supported @0 :UInt16;
   # The newest cluster version that its program supports.
   prepared @1 :UInt16;
@@ -58,7 +58,7 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   # The round-trip time from this node to its farthest peer, in milliseconds; 0 if all peers are close. Add twice this
   # to the timeout of an attempt. A node that reports a distance supports `ExecuteRequest.unrouted`.
   wallMs @9 :UInt64;
-  # The node's time in milliseconds since 1970; 0 before release 0.3.0.
+  # The node's time in milliseconds since 1970.
   timeAgreed @10 :Bool;
   # `wallMs` goes back to a majority of the nodes' clocks. Always false up to release 0.4.0.
 }

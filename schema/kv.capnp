@@ -10,7 +10,7 @@
 # the context of that read.
 #
 # An item of an ordered group is an ordinary key with these names: the bucket's name followed by "+", and the group's
-# name (not empty, no zero byte), one zero byte and the sort key (not empty). Since cluster version 3.
+# name (not empty, no zero byte), one zero byte and the sort key (not empty).
 
 using Common = import "common.capnp";
 
@@ -32,9 +32,9 @@ interface Kv @0xd0a5736ef8b1942c {
   # ("Watching").
   list @8 (request :ListRequest) -> (reply :ListReply);
   # The sort keys that one owner stores of a group, in order. docs/design/groups.md says how a client merges the
-  # replies of several owners ("Listing a group"). Since cluster version 3.
+  # replies of several owners ("Listing a group").
   feed @9 (request :FeedRequest) -> (reply :FeedReply);
-  # The keys that have changed on this node, from its durable log. Since cluster version 4.
+  # The keys that have changed on this node, from its durable log.
 }
 
 struct Get @0xb8e2f90d6a13c574 {
@@ -85,7 +85,7 @@ struct Put @0x93cd47a1e6085bf2 {
 
 struct Attempt @0xe7b2c94a1d58f036 {
   # Keeps a delayed attempt of a write from undoing later writes (docs/design/writes.md, "Late attempts").
-  # Except in a touch, it needs an operation id. Nodes before 0.3.0 ignore it. In strong buckets, only a node that
+  # Except in a touch, it needs an operation id. In strong buckets, only a node that
   # forwards a write sets it, and the limit is then the deadline.
   limit @0 :UInt64;
   # The highest clock that the write may get: `ReplyHeader.wallMs` as of now, plus 500 ms and a round trip, times 2^16,
@@ -103,7 +103,7 @@ struct Attempt @0xe7b2c94a1d58f036 {
   # Only between nodes: one more than the index of the owner at which the sender will confirm the second copy, or 0.
   since @5 :UInt64;
   # With `after`: the node's time, times 2^16, when the first of those attempts was sent. A counter, set or map that may
-  # have forgotten it then refuses the retry, instead of counting it again. Releases up to 0.3.0 ignore it.
+  # have forgotten it then refuses the retry, instead of counting it again.
 }
 
 struct Waiter @0xd7c3a9e25b81f046 {
@@ -116,7 +116,7 @@ struct Waiter @0xd7c3a9e25b81f046 {
 
 struct Increment @0xe9b45f17c06a3d82 {
   # Adds to a number in a strong bucket. The value is the number as text, and a key without one counts as 0. Answered by
-  # `found` with the sum as its value. Since cluster version 3.
+  # `found` with the sum as its value.
   bucket @0 :Text;
   key @1 :Data;
   by @2 :Int64;
@@ -136,8 +136,7 @@ struct Increment @0xe9b45f17c06a3d82 {
 }
 
 struct BoundedIncrement @0xb4d8e17a63c9f052 {
-  # An increment that fails with `conflict` unless its sum is within the bounds, which are inclusive. Since cluster
-  # version 4. It is a separate operation, because older nodes would ignore new fields of `Increment`.
+  # An increment that fails with `conflict` unless its sum is within the bounds, which are inclusive.
   increment @0 :Increment;
   minimum @1 :Int64 = -9223372036854775808;
   maximum @2 :Int64 = 9223372036854775807;
@@ -145,7 +144,7 @@ struct BoundedIncrement @0xb4d8e17a63c9f052 {
 
 struct Update @0xc6a17e3b94d25f08 {
   # Changes a counter, set or map, in a bucket with siblings. Answered by `stored`. To read one, get the key and decode
-  # its state. docs/reference/data-type-format.md has both encodings. Since cluster version 3.
+  # its state. docs/reference/data-type-format.md has both encodings.
   bucket @0 :Text;
   key @1 :Data;
   changes @2 :Data;
@@ -164,7 +163,7 @@ struct Update @0xc6a17e3b94d25f08 {
 
 struct Touch @0xf9e2648db1a05c37 {
   # Moves the expiry of a key's values later, never earlier, on a majority of the owners. Answered like a get without
-  # values. Since cluster version 3.
+  # values.
   bucket @0 :Text;
   key @1 :Data;
   ttlMs @2 :UInt64;
@@ -244,7 +243,7 @@ struct Stored @0x9e02bd64f1a7c835 {
   clock @2 :UInt64;
   # The clock of the write.
   covered @3 :Data;
-  # For sessions, if `context` is empty, from cluster version 4: the versions that were stored, as a context whose tag is
+  # For sessions, if `context` is empty: the versions that were stored, as a context whose tag is
   # zero. No write accepts it.
 }
 
@@ -273,8 +272,7 @@ struct ExecuteRequest @0xa30cd78f5e91b246 {
   # The caller chose this node because it is close. The node forwards each write to the key's first reachable owner,
   # so that the key keeps one coordinator. Between distant zones, this saves a round trip.
   background @4 :Bool;
-  # The node may delay this call for other clients if it has writes; see `ReplyHeader.pacedMs`. Nodes before 0.3.0
-  # ignore it.
+  # The node may delay this call for other clients if it has writes; see `ReplyHeader.pacedMs`.
 }
 
 struct ExecuteReply @0xe61d39b0a8c7f254 {
@@ -431,7 +429,7 @@ struct ScanRequest @0xec2f98a6d4b7e051 {
   withTombstones @5 :Bool;
   # Include keys that have only tombstones.
   prefix @6 :Data;
-  # Only keys, or sort keys, that begin with it. Nodes before release 0.2.0 ignore it.
+  # Only keys, or sort keys, that begin with it.
   withGroups @7 :Bool;
   # Include the items of groups. Without it, a scan of one bucket omits them, and a scan of all buckets fails with
   # `unsupported` when it meets one.
@@ -473,16 +471,14 @@ struct ListRequest @0xd1e6a3c48b7f2059 {
   limit @6 :UInt32;
   # The most items to return, up to 1,000; 0 means 1,000.
   withResults @7 :Bool;
-  # Also return what a get of each item finds on this replica. Nodes before 0.3.0 ignore this and the following fields.
+  # Also return what a get of each item finds on this replica.
   withValues @8 :Bool;
   # Those results include the values.
   byScore @9 :Bool;
   # List a ranking. A sort key is then the score XOR 2^63 - 1 as 8 big-endian bytes, followed by the member. `end` and
-  # `reverse` apply only together, and list upwards from `end` instead of downwards from `start`. Nodes before 0.4.0
-  # ignore both, and report 0 as `ahead`.
+  # `reverse` apply only together, and list upwards from `end` instead of downwards from `start`.
   skip @10 :UInt32;
-  # Count up to this many items (at most 10,000) instead of listing any. Nodes before 0.4.0 ignore it, as does an owner
-  # whose partition is moving.
+  # Count up to this many items (at most 10,000) instead of listing any. An owner whose partition is moving ignores it.
   withDead @11 :Bool;
   # Also list deleted and expired items, with 0 siblings. Nodes before 0.5.0 ignore it.
 }
@@ -546,7 +542,7 @@ struct ChangesRequest @0x9c5904f5fbcb85da {
   segmentIndex @8 :UInt32;
   segmentTotal @9 :UInt32;
   # Only keys whose id's first 32 bits are at least floor(2^32 * index / total), and below the same for index + 1. A
-  # total of 0 means 1. Nodes before release 0.2.0 ignore both.
+  # total of 0 means 1.
 }
 
 struct Change @0x95a8fc05897df534 {
@@ -569,7 +565,7 @@ struct Change @0x95a8fc05897df534 {
   # Its place in the node's log.
   lineage @9 :List(UInt64);
   # Pairs of an actor and a counter: the write's dot, then the version vector of the writes that it or its siblings have
-  # overwritten. Empty in a strong bucket, and before release 0.3.0.
+  # overwritten. Empty in a strong bucket.
   isConflict @10 :Bool;
   # It has siblings, or has replaced a version with a higher clock.
   isOverwritten @11 :Bool;
@@ -620,7 +616,7 @@ struct ChangesReply @0xaebd137467ff1661 {
   hasPrimaryMoved @14 :Bool;
   # The request covers strong keys, and `log` has changed because a region was promoted. No node can fill this gap.
   replicatedSince @15 :UInt64;
-  # The epoch from which the node knows that all layouts give a key several owners; 0 before release 0.3.0.
+  # The epoch from which the node knows that all layouts give a key several owners.
   announcedPosition @16 :UInt64;
   announcedMs @17 :UInt64;
   # The newest announcement of an old write from another region that the node has not logged; otherwise 0.
@@ -745,7 +741,7 @@ struct StatusReply @0xd4a19e6fb8307c52 {
   omittedDownPartners @18 :List(UInt16);
   # The omitted peers that are down and share a partition with this node.
   codedWarnings @19 :List(Warning);
-  # The same warnings as in `warnings`, with codes. Releases up to 0.2.0 leave it empty.
+  # The same warnings as in `warnings`, with codes.
 }
 
 struct Warning @0xc7e41b9a52d8f306 {

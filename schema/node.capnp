@@ -103,7 +103,7 @@ interface Regions @0xd3a85f1c7b92e064 {
   call @0 (request :Data) -> (response :Data);
   # Replication between regions (control/src/regions/message.rs).
   finalize @1 (step :FinalizeStep, version :UInt16) -> (reply :Admin.FinalizeReply);
-  # One step of `Admin.finalizeUpgrade` in the callee's ring. Since release 0.3.0.
+  # One step of `Admin.finalizeUpgrade` in the callee's ring.
 }
 
 enum FinalizeStep @0xe6b1749ac35d08f2 {
@@ -127,6 +127,5 @@ struct PingRequest @0x95e3b0f8c7d6a124 { padding @0 :Data; }
 struct PingReply @0xfcd28ae6901b7f53 {
   header @0 :Common.ReplyHeader;
   systemMs @1 :UInt64;
-  # The node's uncorrected system clock in milliseconds since 1970. It is 0 up to release 0.3.0, which does not correct
-  # `header.wallMs` either.
+  # The node's uncorrected system clock in milliseconds since 1970.
 }

@@ -24,9 +24,9 @@ interface Peer @0xe5a7c42f90d8b163 {
   access @7 (request :AccessRequest) -> (reply :AccessReply);
   # Merges the caller's table of users and rights with the node's.
   settings @8 (request :SettingsRequest) -> (reply :SettingsReply);
-  # Merges the caller's cluster settings with the node's. Since cluster version 3.
+  # Merges the caller's cluster settings with the node's.
   audit @9 (request :AuditRequest) -> (reply :AuditReply);
-  # Reaping: a step of an audit, or confirming and removing dead records. Since cluster version 3.
+  # Reaping: a step of an audit, or confirming and removing dead records.
 }
 
 struct AuditRequest @0xc41f7b09e6a3d852 {
@@ -290,7 +290,7 @@ struct PeerOperation @0xd91e3f70b2a8c654 {
   # It is confirmed by `digest` instead of `stored` if the merge reveals that it has missed another write.
   retryOf @9 :UInt64;
   # With `isWrite`, unless 0: the tag of a retried operation whose value is not the record's newest. The replica logs a
-  # notice for watches. Needs cluster version 4.
+  # notice for watches.
 }
 
 struct Hint @0xb7d0e93c52f8a416 {

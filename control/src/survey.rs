@@ -114,7 +114,7 @@ impl MemberReports {
 
 impl ClockOffset {
     /// Compares the time in a reply with this node's clock; `asked_ms` is the time of the request, `took` the duration
-    /// of the call. Nodes of earlier versions report no time.
+    /// of the call. `None` if the reply has no time.
     fn new(answer: &StageReply, asked_ms: u64, took: Duration) -> Option<Self> {
         let uncertainty_ms = u32::try_from(took.as_millis() / 2).unwrap_or(u32::MAX);
         let expected = i128::from(asked_ms) + i128::from(uncertainty_ms);

@@ -42,7 +42,7 @@ pub struct Query {
     /// `start` is then ignored.
     pub by_score: bool,
     pub detail: Detail,
-    /// Requests to [`skip`] at most this many items instead of listing any. Nodes before 0.4.0 ignore it.
+    /// Requests to [`skip`] at most this many items instead of listing any.
     pub skip: usize,
     /// Also lists deleted and expired items. In a strong bucket, a majority of the owners may hold no value of an item
     /// that still has one: the first has a delete that was never chosen, and the second has missed the value.

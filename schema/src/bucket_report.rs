@@ -11,9 +11,7 @@ pub const PARTITIONS_MAX: usize = 32;
 /// The position at which a page begins.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Cursor {
-    /// The epoch (version) of the ring layout from which the caller chose the owners; 0 from clients before version
-    /// 0.3.
-    #[serde(default)]
+    /// The epoch (version) of the ring layout from which the caller chose the owners.
     pub epoch: u64,
     /// Log2 of the partition count in the caller's layout. A node whose layout has another count refuses the request.
     pub bits: u8,
@@ -62,7 +60,6 @@ pub struct DropKeys {
     /// Whether reads and deletes wait for all owners instead of a majority.
     pub needs_all: bool,
     /// Whether deletes wait for every region.
-    #[serde(default)]
     pub is_each_quorum: bool,
     pub cursor: Cursor,
 }
@@ -71,8 +68,7 @@ pub struct DropKeys {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(untagged)]
 pub enum DropRequest {
-    /// Discards the values that lost to a later write in the `lww` bucket `prune`. It must have no field `bucket`:
-    /// nodes before version 0.3 would delete the keys instead of refusing it.
+    /// Discards the values that lost to a later write in the `lww` bucket `prune`.
     Losers {
         prune: String,
         cursor: Cursor,
@@ -92,8 +88,7 @@ pub enum DropRequest {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct DropPage {
     pub deleted: u64,
-    /// Whether the node also deletes values that lost to a later write. Those before version 0.3 do not.
-    #[serde(default)]
+    /// Always true. Without it, clients of 0.4.0 scan for the values that lost to a later write.
     pub covers_losers: bool,
     /// How long the caller must wait before the next page, because of a rate limit.
     pub pause_ms: u32,

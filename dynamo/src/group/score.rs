@@ -10,7 +10,7 @@ use crate::{
     operation::{Failure, Sibling},
 };
 
-/// A score that is stored as a plain value. Nodes and clients before 0.4.0 report it as an item of the wrong type.
+/// A score that is stored as a plain value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PlainScore {
     /// `{"score":100}`: of concurrent versions, the latest wins.

@@ -31,12 +31,6 @@ impl Span {
     pub fn is_stable(&self) -> bool {
         self.since == self.oldest
     }
-
-    /// The older name of [`Span::is_stable`].
-    #[deprecated(note = "use `is_stable`")]
-    pub fn is_settled(&self) -> bool {
-        self.is_stable()
-    }
 }
 
 /// A run of consecutive partitions with the same span.

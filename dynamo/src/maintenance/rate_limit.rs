@@ -13,7 +13,7 @@ pub const SETTING_MAX_RATE: &str = "repair.max_rate";
 /// The burst allowance: debt up to this amount causes no pause. It absorbs the imprecision of timers.
 const BURST_MS: u64 = 10;
 
-/// The longest wait for the work of other tasks. Releases up to 0.3.0 do not pause, and must not starve those that do.
+/// The longest wait for the work of other tasks. A peer that does not pause must not starve those that do.
 const DEBT_MAX_MS: u64 = 5_000;
 
 /// A node's own tasks get at least the limit divided by this, however much its peers use.

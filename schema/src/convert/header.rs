@@ -42,7 +42,7 @@ pub struct ReplyHeader {
     pub region_term: u64,
     /// Whether the node's region refuses clients.
     pub is_region_closed: bool,
-    /// The node's time in milliseconds since 1970; 0 before release 0.3.0.
+    /// The node's time in milliseconds since 1970.
     pub wall_ms: u64,
     /// Whether that time goes back to a majority of the nodes' clocks.
     pub is_time_agreed: bool,

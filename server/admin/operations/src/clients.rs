@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_ranked_by_the_sum_of_its_connections_and_older_nodes_report_no_rates() {
+    fn a_client_is_ranked_by_the_sum_of_its_connections_and_a_node_may_report_no_rates() {
         let replies = [
             node("n1", &[("web", 1, 30.0), ("import", 2, 20.0)], true),
             node("n2", &[("import", 3, 20.0)], true),

@@ -204,13 +204,7 @@ impl Init {
             let _connection = CloseOnDrop(connection);
             let mut call = client.init_request();
             call.get().init_request().set_json(&request.sign(&self.secret)?);
-            let response = match call.send().promise.await {
-                // Older releases listen only once they have a ring.
-                Err(error) if error.kind == capnp::ErrorKind::Unimplemented => {
-                    return Ok(Reply::InRing { is_ready: true });
-                }
-                response => response.map_err(|error| unanswered(error.to_string()))?,
-            };
+            let response = call.send().promise.await.map_err(|error| unanswered(error.to_string()))?;
             let json: bytes::Bytes =
                 read_reply(response.get().and_then(|results| results.get_reply()).map_err(unavailable)?)?;
             serde_json::from_slice(&json).map_err(malformed)

@@ -101,13 +101,9 @@ impl ClusterClock {
         }
     }
 
-    /// Takes the clocks in a peer's reply. Release 0.3.0 reports only `wall_ms`, which it does not correct, and earlier
-    /// ones report neither.
-    pub(crate) fn sample(&self, peer: NodeId, sent: Tick, system_ms: u64, wall_ms: u64) {
-        match [system_ms, wall_ms].into_iter().find(|ms| *ms > 0) {
-            Some(peer_ms) => self.update(|time, now| time.sample(now, peer, sent, peer_ms)),
-            None => self.note_unreachable(peer),
-        }
+    /// Takes the system clock in a peer's reply.
+    pub(crate) fn sample(&self, peer: NodeId, sent: Tick, system_ms: u64) {
+        self.update(|time, now| time.sample(now, peer, sent, system_ms));
     }
 
     /// Takes the cluster time in the reply that gave a [`Self::sample`].

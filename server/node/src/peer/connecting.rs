@@ -79,8 +79,8 @@ pub struct PeerConnection {
     pub node: node::Client,
     /// The capabilities that the peer gave to this node.
     pub capabilities: Capabilities,
-    pub admin: capnp::Result<admin::Client>,
-    pub regions: capnp::Result<regions::Client>,
+    pub admin: admin::Client,
+    pub regions: regions::Client,
     /// What the peer calls itself.
     pub software: String,
     /// How long the peer took to answer the introduction.
@@ -286,10 +286,10 @@ async fn open_at(
             },
         )));
     }
-    membership.clock.sample(member.id, sent_tick, reply.get_system_ms(), hello.header.wall_ms);
-    membership.clock.offer_agreed(member.id, sent_tick, &hello.header);
     let versions = release::peer_versions(&hello.server, hello.versions);
     membership.check_supported(member.id, &member.name, versions.supported).map_err(ConnectError::PeerRejected)?;
+    membership.clock.sample(member.id, sent_tick, reply.get_system_ms());
+    membership.clock.offer_agreed(member.id, sent_tick, &hello.header);
     if hello.header.epoch > known.ring.epoch() {
         membership.fetch_layout(hello.header.epoch, Some(hello.node));
     }
@@ -306,8 +306,8 @@ async fn open_at(
         connection,
         node,
         capabilities,
-        admin: reply.get_admin(),
-        regions: reply.get_regions(),
+        admin: reply.get_admin()?,
+        regions: reply.get_regions()?,
         software: hello.server,
         round_trip,
     })
@@ -479,7 +479,7 @@ async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConne
                 let header = ReplyHeader::decode(reply.get_header());
                 driver.note_reported_epoch(header.epoch, from);
                 if let Some(from) = from {
-                    driver.connector().membership.clock.sample(from, sent, reply.get_system_ms(), header.wall_ms);
+                    driver.connector().membership.clock.sample(from, sent, reply.get_system_ms());
                     driver.connector().membership.clock.offer_agreed(from, sent, &header);
                 }
             }

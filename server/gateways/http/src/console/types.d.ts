@@ -7,7 +7,7 @@ export type Token = { name: string; expires_ms: number };
 export type User = { name: string; rights: Right[]; tokens: Token[]; limits: Limits };
 export type Properties = { conflict_rule: string; level: string; r: number; w: number };
 
-/** The counts are missing before a scan, and null if a node of an older release can't provide them. */
+/** The counts are missing before a scan. */
 export interface Bucket extends Properties {
   bucket: string;
   limits: Limits;
@@ -43,7 +43,7 @@ export interface HotKeys extends Record<'keys' | 'groups' | 'buckets', HotKey[]>
   missing: string[];
 }
 
-/** The rates are null if a node of an older release can't provide them. */
+/** The rates are null if an overloaded node did not report them. */
 export interface Client extends Record<'operations_per_second' | 'bytes_per_second', number | null> {
   client: string;
   agent: string;

@@ -162,7 +162,7 @@ impl Peers for NodeHost {
 
     async fn autopilot(&self, to: &Member) -> Result<NodeReport, Failure> {
         let connection = self.connection(to).await?;
-        let mut request = connection.admin.as_ref().map_err(|error| self.lost(to, error))?.autopilot_request();
+        let mut request = connection.admin.autopilot_request();
         request.get().init_request().set_json(b"null");
         let reply = self.reply(to, request.send().promise).await?;
         let json: bytes::Bytes =

@@ -198,7 +198,7 @@ impl RegionClient {
 
     async fn open_member(&self, member: &Member) -> Result<Connection, Failure> {
         let peer = open_to(&self.connector, member, Role::PeerBulk).await.map_err(|it| unavailable(it.explain().1))?;
-        Ok((peer.regions.map_err(|_| unavailable("its release does not support regions"))?, peer.connection))
+        Ok((peer.regions, peer.connection))
     }
 
     async fn open_region(&self, region: &Region) -> Result<Connection, Failure> {
