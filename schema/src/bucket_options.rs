@@ -79,7 +79,7 @@ pub enum ChangeMode {
 pub type OptionsReply = BTreeMap<String, Options>;
 
 /// The storage options that are in effect.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Options {
     /// 0 if there is no quota, or the caller does not own the bucket.
     pub max_bytes: u64,

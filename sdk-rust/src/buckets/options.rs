@@ -78,7 +78,7 @@ pub(super) async fn set_on(
     let options = ask_in_turn(client, survey, name, change, mode).await?;
     // A node that missed the survey may only be slow, and must have the change before the caller relies on it. One that
     // hangs delays only the call that makes the change, not every start of an application.
-    let has_changed = before.is_some_and(|before| differ(before, options));
+    let has_changed = before.is_some_and(|before| before != options);
     let nodes = survey.proposers().into_iter().chain(survey.silent.iter().copied().filter(|_| has_changed));
     // Most nodes have received the change by now, and do nothing. One that fails here gets it from the others.
     let request = OptionsRequest::Change { bucket: name.to_owned(), change, mode: ChangeMode::Apply };
@@ -90,11 +90,6 @@ pub(super) async fn set_on(
         tracing::warn!(bucket = name, "an operator's quota of {} bytes applies, not max_bytes", options.max_bytes);
     }
     Ok(options)
-}
-
-fn differ(one: Options, other: Options) -> bool {
-    let settable = |it: Options| (it.max_bytes, it.when_full, it.compression, it.feed_ms, it.deletion_protection);
-    settable(one) != settable(other)
 }
 
 /// Tries the nodes in turn until one accepts the change or rejects it permanently. The request is idempotent.
