@@ -1,14 +1,12 @@
 //! The causal context as a Python object: opaque, immutable, hashable, picklable.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-
 use bytes::Bytes;
 use pyo3::{
     Bound, Py, PyAny, PyResult, Python, pyclass, pymethods,
     types::{PyAnyMethods, PyBytes, PyBytesMethods, PyTuple},
 };
 
-use crate::error;
+use crate::{error, found::hash_of};
 
 /// A causal context: an opaque token that identifies the versions of a key that a read returned.
 ///
@@ -82,9 +80,7 @@ impl Context {
     }
 
     fn __hash__(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.0.hash(&mut hasher);
-        hasher.finish()
+        hash_of(&self.0)
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Py<PyAny>, Bound<'py, PyTuple>)> {
