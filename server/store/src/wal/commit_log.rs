@@ -256,6 +256,8 @@ pub(crate) fn store_part<'c, T: Journalled>(
     entries: impl Iterator<Item = (&'static str, &'c Key, &'c NewValue)>,
     end: Option<Position>,
 ) -> heed::Result<()> {
+    // A commit would give an older copy a current transaction ID, and so hide the loss.
+    check_not_overwritten(tables).map_err(io::Error::other)?;
     let entries: Vec<_> = entries.collect();
     let keys = entries.iter().filter(|(name, ..)| *name == RECORDS).filter_map(|(_, key, _)| key[..].try_into().ok());
     prefetch::before_transaction(tables, &keys.map(StoreKey).collect::<Vec<_>>());
@@ -287,6 +289,13 @@ pub(crate) fn store_part<'c, T: Journalled>(
     tables.mapping().state.note_changes(changed.chain(position));
     checked.committed(tables);
     Ok(())
+}
+
+fn check_not_overwritten<T: Journalled>(tables: &T) -> Result<(), String> {
+    match guard::is_overwritten(tables) {
+        true => Err(error::lost(&tables.mapping().path, &"an older copy was written over it")),
+        false => Ok(()),
+    }
 }
 
 impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
@@ -356,8 +365,8 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         if let Err(cause) = check_in_place(path, tables.file()) {
             return health.lost(&self.part, &error::lost(path, &cause));
         }
-        if guard::is_overwritten(&*tables) {
-            return health.lost(&self.part, &error::lost(path, &"an older copy was written over it"));
+        if let Err(what) = check_not_overwritten(&*tables) {
+            return health.lost(&self.part, &what);
         }
         let checked = if self.checked_at.elapsed() < FILE_CHECK_INTERVAL {
             self.journal.check_current_file()

@@ -363,3 +363,15 @@ fn checkpoints_are_urgent_in_a_nearly_full_store() {
     let need = SpaceNeeded { writes: 1, bytes: 0, is_delete: true, only_frees: true };
     assert!(log.prepare(&mut space, &usage, &need).is_ok() && log.is_urgent());
 }
+
+#[test]
+fn no_checkpoint_commits_to_an_older_copy_of_the_data_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let (tables, path) = (created(directory.path()), directory.path().join("data.mdb"));
+    store(&tables, &group(&[(b"first", Some(b"value"))]), Position(0)).unwrap();
+    let copy = std::fs::read(&path).unwrap();
+    store(&tables, &group(&[(b"second", Some(b"value"))]), Position(0)).unwrap();
+    File::options().write(true).open(&path).unwrap().write_all_at(&copy, 0).unwrap();
+    let error = store(&tables, &group(&[(b"third", Some(b"value"))]), Position(0)).unwrap_err();
+    assert!(error.to_string().contains("an older copy was written over it"), "{error}");
+}
