@@ -332,8 +332,9 @@ fn a_member_that_knows_a_later_layout_does_not_raise_the_version() {
         let (mut cluster, last) = without_last_founder(4).await;
         let prepared = NodeVersions { prepared: ClusterVersion::NEWEST, ..PENDING };
         for node in 0..2 {
-            let stranger = Peer::connect(&cluster, node, STRANGER, Release::Reporting(PENDING)).await.unwrap();
-            stranger.exchange(&Settings::default(), Some(5)).await.unwrap();
+            // A node that prepares disconnects peers other than members, perhaps before it has replied.
+            let member = Peer::connect(&cluster, node, last, Release::Reporting(PENDING)).await.unwrap();
+            member.exchange(&Settings::default(), Some(5)).await.unwrap();
         }
         // Its handshake reports that it is prepared.
         cluster.end_node(1);
