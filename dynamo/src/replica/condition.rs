@@ -22,11 +22,28 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Resul
         return Err(if is_certain { conflict } else { conflict.after_another() });
     }
     // A touch adds no version, so it may have moved the expiry that the write inherits.
-    if write.expires != 0 && write.expires == inherited_expiry(write.expires) {
+    if inherits_expiry(write) {
         let present = object.present(write.rule, hlc::clock_of(write.wall_ms));
         write.expires = present.map(|version| version.expires).fold(write.expires, u64::max);
     }
     Ok(())
+}
+
+/// Whether the write could undo an acknowledged touch, and so end the key early.
+pub(super) fn may_undo_touch(write: &Write) -> bool {
+    write.fencing.condition.is_some_and(|it| it.may_lack_touch) && !write.fencing.is_caught_up && inherits_expiry(write)
+}
+
+pub(super) fn unknown_expiry() -> Failure {
+    Failure::new(
+        ErrorCode::Unavailable,
+        "an update keeps its key's TTL, which this node can't confirm without a majority of the owners; nothing was \
+         written. Try again, or give the update a TTL",
+    )
+}
+
+fn inherits_expiry(write: &Write) -> bool {
+    write.expires != 0 && write.expires == inherited_expiry(write.expires)
 }
 
 /// Whether the object still lists every operation that was overwritten after this clock. The oldest are dropped first.

@@ -148,6 +148,9 @@ fn mint_plain(
         }
     } else if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
+        if condition::may_undo_touch(&write) {
+            return needs_majority(write.fencing.may_catch_up, condition::unknown_expiry());
+        }
         condition::apply(&object, &mut write, limits.memory)?;
         let spared = spared_by_delete(&object, &write, now);
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
@@ -187,11 +190,7 @@ fn mint_plain(
         make_room(&mut object, size, limits, write.rule, now, new)?;
         // Pruning has judged those versions by their expiries here, which may lack a touch.
         if write.rule == ConflictRule::Siblings && !write.fencing.is_caught_up && count_touchable(&object) < touchable {
-            return if write.fencing.may_catch_up {
-                Ok(MintOutcome::Ended(ReplicaReply::NeedsQuorumRead))
-            } else {
-                Err(cannot_prune())
-            };
+            return needs_majority(write.fencing.may_catch_up, cannot_prune());
         }
         if let Some(states) = states {
             object.add(states.clear(&mut minter, new)?);
@@ -210,6 +209,11 @@ fn mint_plain(
         true => MintOutcome::Ended(ReplicaReply::Minted(minted)),
         false => MintOutcome::New { object, minted },
     })
+}
+
+/// Has the coordinator catch up, or refuses the write if it has already tried.
+fn needs_majority(may_catch_up: bool, refusal: Failure) -> Result<MintOutcome, Failure> {
+    if may_catch_up { Ok(MintOutcome::Ended(ReplicaReply::NeedsQuorumRead)) } else { Err(refusal) }
 }
 
 /// The value of an `lww` key that stays visible if a delete's context does not cover it. The tombstone must then rank

@@ -102,3 +102,22 @@ def test_an_addition_through_an_owner_that_missed_the_delete_does_not_expire(is_
         cluster.heal()
         wait_for(lambda: cart.get(level="all") == {"tea"})
         assert db.get(key, level="all").expires_at is None
+
+
+def test_an_update_through_an_owner_that_missed_a_touch_does_not_undo_it() -> None:
+    with LocalCluster(5, executable=binary()) as cluster:
+        db = cluster.client(timeout=30)
+        keys = map(str, range(10_000))
+        key = next(it for it in keys if len({"n1", "n2"} & {owner.name for owner in db.explain(it).owners}) == 1)
+        db.put(key, "milk", ttl=3_600, level="all")
+
+        cluster.partition([[0, 1], [2, 3, 4]], clients=1)
+        db.touch(key, 86_400)
+        extended = db.get(key, level="quorum").expires_at
+        cluster.partition([[0, 1], [2, 3, 4]], clients=0)
+        with pytest.raises(quorate.QuorateError):
+            db.update(key, lambda _: "tea", timeout=5)
+
+        cluster.heal()
+        db.update(key, lambda _: "jam", level="all")
+        assert db.get(key, level="all").expires_at >= extended

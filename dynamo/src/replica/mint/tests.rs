@@ -273,7 +273,8 @@ fn mint_on(object: &mut Object, actors: &mut Actors, write: Write) -> Result<(),
 }
 
 fn conditional(write: Write, retried_since: Option<u64>) -> Write {
-    Write { fencing: WriteFencing { condition: Some(Condition { retried_since }), ..write.fencing.clone() }, ..write }
+    let condition = Some(Condition { retried_since, may_lack_touch: false });
+    Write { fencing: WriteFencing { condition, ..write.fencing.clone() }, ..write }
 }
 
 #[test]
@@ -312,4 +313,22 @@ fn an_update_that_inherits_an_expiry_keeps_a_touch() {
     assert!(object.touch(hlc::clock_of(15), touched));
     mint_on(&mut object, &mut actors, update).unwrap();
     assert_eq!(object.versions[0].expires, touched);
+}
+
+#[test]
+fn a_replica_that_may_lack_a_touch_passes_on_no_expiry_until_it_has_caught_up() {
+    let read = hlc::clock_of(100);
+    let inherited = inherited_expiry(read);
+    for (expires, is_caught_up, is_stored) in
+        [(inherited, false, false), (inherited, true, true), (read, false, true), (0, false, true)]
+    {
+        let (mut object, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+        mint_on(&mut object, &mut actors, Write { expires: read, ..write(1, MintBasis::Local, 10) }).unwrap();
+        let condition = Some(Condition { retried_since: None, may_lack_touch: true });
+        let fencing = WriteFencing { condition, is_caught_up, ..WriteFencing::default() };
+        let update = Write { expires, fencing, ..write(2, context_of(&object), 20) };
+        let refusal = mint_on(&mut object, &mut actors, update).err().map(|failure| failure.code);
+        assert_eq!(refusal, (!is_stored).then_some(ErrorCode::Unavailable));
+        assert_eq!(operations(&object), [if is_stored { 2 } else { 1 }].into());
+    }
 }
