@@ -283,6 +283,22 @@ def test_a_ring_forms_with_a_wrong_clock(offset: int) -> None:
         assert_reported(ring)
 
 
+def test_a_resumed_machine_acknowledges_no_http_write_that_expires_early(ring: Region) -> None:
+    node, bucket = ring.nodes[0], ring.db.bucket("plain")
+    key = next(new_keys(bucket, node))
+    with node.suspended():
+        time.sleep(PAUSE_SECONDS)
+    earliest = time.time() - TOLERANCE_SECONDS
+
+    def is_acknowledged() -> bool:
+        with closing(HTTPConnection(node.http_address, timeout=WAIT_SECONDS)) as connection:
+            connection.request("PUT", f"/v1/buckets/plain/keys/{key}?ttl={TTL_SECONDS}s", "value")
+            return connection.getresponse().status < 300
+
+    wait_for(is_acknowledged)
+    assert bucket.get(key, level="all").expires_at.timestamp() - TTL_SECONDS > earliest
+
+
 @pytest.mark.long
 def test_a_starting_node_samples_its_peers_before_it_serves(ring: Region) -> None:
     node, bucket = ring.nodes[0], ring.db.bucket("strong")

@@ -44,6 +44,7 @@ use schema::convert::{TraceContext, refusal};
 use store::{Completion, CompletionQueue, Flow, HintSubmission, Progress, Rejected, Submission};
 use tokio::sync::Notify;
 
+pub(crate) use self::clocks::sets_ttl;
 pub use self::counting::RangeRead;
 use self::{
     slow::{LateAnswer, SlowLog},

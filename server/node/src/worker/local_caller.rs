@@ -27,7 +27,8 @@ use tokio::{
 use wire::{Certificate, StallLog};
 
 use super::{
-    CallOptions, ConnectionQuota, Driver, Intake, Results, StartedOperations, local_writes::TrackedOperation, refusal,
+    CallOptions, ConnectionQuota, Driver, Intake, Results, StartedOperations, driver::sets_ttl,
+    local_writes::TrackedOperation, refusal,
 };
 use crate::{
     access::{Caller, Origin, audit},
@@ -259,8 +260,12 @@ impl LocalCaller {
         let mut pending: Vec<(usize, TrackedOperation)> = operations.iter().enumerate().map(track).collect();
         let mut finished = Vec::with_capacity(pending.len());
         let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
+        let mut time_read = (began, wall_ms());
         loop {
             let (now_ms, distance_ms, left) = (wall_ms(), self.driver.distance_ms(), call.time_left());
+            if attempts_in_doubt == 0 && finished.is_empty() {
+                time_read = (Instant::now(), now_ms);
+            }
             let sent =
                 pending.iter_mut().map(|(_, tracked)| tracked.command(&layout, now_ms, distance_ms, left)).collect();
             // Later attempts get more time, for a cluster that is slow rather than broken.
@@ -289,6 +294,15 @@ impl LocalCaller {
                 sleep(wait).await;
             }
             pause = pause.saturating_mul(2).clamp(PAUSE_MIN, PAUSE_MAX);
+        }
+        let mut with_ttl = finished
+            .iter_mut()
+            .filter(|(index, reply)| {
+                sets_ttl(&operations[*index].action) && !matches!(reply.outcome, Outcome::Failed(_))
+            })
+            .peekable();
+        if with_ttl.peek().is_some() && self.driver.was_behind(time_read, call.deadline).await {
+            with_ttl.for_each(|(_, reply)| reply.outcome = Outcome::Failed(may_expire_early()));
         }
         finished.sort_unstable_by_key(|(index, _)| *index);
         finished.into_iter().map(|(_, reply)| reply).collect()
@@ -400,4 +414,10 @@ impl Drop for Known {
     fn drop(&mut self) {
         self.watch.abort();
     }
+}
+
+fn may_expire_early() -> Failure {
+    let message = "the write was stored, but this node's time may have been behind, so it can expire early. Set its \
+                   TTL again";
+    Failure { maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) }
 }

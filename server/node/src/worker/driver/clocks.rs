@@ -24,6 +24,13 @@ impl Driver {
         clock.is_settled() && clock.dispute_ms().is_none()
     }
 
+    /// Whether the node has turned out to be behind since it read the time `read_ms`, or is still unsure at the deadline.
+    /// Its peers' replies are the first sign of that if no client has told it the time.
+    pub(crate) async fn was_behind(&self, (read_at, read_ms): (Instant, u64), deadline: Instant) -> bool {
+        timeout_at(deadline.into(), self.node.membership.clock.settled()).await.is_err()
+            || cluster_time::is_suspicious(wall_ms(), read_ms + read_at.elapsed().as_millis() as u64)
+    }
+
     /// Starts a call once the clock comparison has finished, or rejects it at its deadline.
     pub(super) fn start_when_settled(
         self: &Rc<Self>,
@@ -108,7 +115,7 @@ impl Driver {
     }
 }
 
-fn sets_ttl(action: &Action) -> bool {
+pub(crate) fn sets_ttl(action: &Action) -> bool {
     match action {
         Action::Get { .. } | Action::Delete { .. } => false,
         Action::Put { ttl_ms, .. }
