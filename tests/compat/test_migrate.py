@@ -84,6 +84,26 @@ def test_a_node_migrates_only_after_a_full_stop(old: Operator, release: Path) ->
     assert old.run("kv", "get", "key", "--level", "all") == "value"
 
 
+def test_a_node_does_not_start_beside_release_0_3_at_version_4(release: Path, tmp_path: Path) -> None:
+    # Only the release's number tells the two apart.
+    older = tmp_path / "quorate"
+    older.write_bytes(release.read_bytes().replace(b"0.4.0", b"0.3.0"))
+    older.chmod(0o700)
+    with Cluster(2, program=older) as cluster:
+        n1, n2 = cluster.nodes
+        operator = Operator(cluster)
+        operator.run("kv", "put", "key", "value", "--level", "all", program=older)
+        assert "runs a release before 0.4.0, which can't run beside this one; nothing was changed" in refusal(n1)
+        assert n2.is_running()
+        n2.kill()
+        start(n1)
+        n2.start()
+        assert "runs a release that is too old for this cluster" in n2.wait_for_exit()
+        start(n2)
+        operator.wait_until_connected()
+        assert operator.run("kv", "get", "key", "--level", "all") == "value"
+
+
 def test_a_node_that_turns_tls_on_still_finds_the_older_ones(old: Operator) -> None:
     n1 = old.cluster.nodes[0]
     subprocess.run([binary(), "certs", "create-ca", "--dir", old.cluster.folder], check=True, capture_output=True)
