@@ -5,10 +5,8 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
-    Extension,
     body::Body,
-    extract::State,
-    http::{HeaderMap, Response, StatusCode, Uri, Version},
+    http::{Response, StatusCode, Version},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -19,10 +17,9 @@ use tokio::{
 };
 
 use super::{
-    Gateway,
+    call::Call,
     parameters::{Parameters, Scope},
     problem::Problem,
-    sessions::Origin,
     streaming::{error_line, lines_response},
 };
 use admin::{
@@ -52,16 +49,11 @@ struct WatchState {
     _session: Arc<ClusterConnection>,
 }
 
-pub(super) async fn watch(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response<Body>, Problem> {
-    let parameters = Parameters::of(&uri, &["prefix", "since", "resync", "limit", "timeout", "segment"])?;
-    let scope = Scope::routed(&uri)?;
+pub(super) async fn watch(call: Call) -> Result<Response<Body>, Problem> {
+    let parameters = call.parameters(&["prefix", "since", "resync", "limit", "timeout", "segment"])?;
+    let scope = Scope::routed(&call.head.uri)?;
     let name = scope.bucket()?;
-    let session = gateway.session(&origin, &headers).await?;
+    let session = call.session().await?;
     let since = parameters.since.unwrap_or_default();
     let bucket = session.whole_bucket(&name);
     let watch = scope.group().map_or_else(|| bucket.watch(), |group| bucket.group(group).watch());
@@ -69,28 +61,23 @@ pub(super) async fn watch(
     // An error before the first change is reported in the HTTP status.
     watch.start().await.map_err(refusal)?;
     let until = Instant::now() + parameters.timeout.unwrap_or(WAIT).min(WAIT_MAX);
-    let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), gateway.stopped.clone());
+    let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), call.gateway.stopped.clone());
     let lines = lines(WatchState { watch, until, left, is_listing: false, stopped, _session: session });
     Ok(lines_response(Body::from_stream(lines.map(|line| Ok::<_, Infallible>(Bytes::from(line))))))
 }
 
-pub(super) async fn feed(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    uri: Uri,
-    version: Version,
-    headers: HeaderMap,
-) -> Result<Response<Body>, Problem> {
+pub(super) async fn feed(call: Call) -> Result<Response<Body>, Problem> {
     let Parameters { since, existing, follow, timeout, segment, .. } =
-        Parameters::of(&uri, &["since", "existing", "follow", "timeout", "segment"])?;
-    let name = Scope::routed(&uri)?.bucket()?;
-    let session = gateway.session(&origin, &headers).await?;
+        call.parameters(&["since", "existing", "follow", "timeout", "segment"])?;
+    let name = Scope::routed(&call.head.uri)?.bucket()?;
+    let session = call.session().await?;
     let feed = session.whole_bucket(&name).changes().segment(segment);
     let mut feed = feed.since(&since.unwrap_or_default()).existing(existing.unwrap_or(true));
     feed.start().await.map_err(refusal)?;
     let until = Instant::now() + timeout.unwrap_or(WAIT).min(WAIT_MAX);
+    let version = call.head.version;
     // The session keeps the client from counting as idle.
-    let chunks = stream::unfold(Some((feed, gateway.stopped.clone(), session)), move |open| async move {
+    let chunks = stream::unfold(Some((feed, call.gateway.stopped.clone(), session)), move |open| async move {
         let (mut feed, mut stopped, session) = open?;
         let batch = tokio::select! {
             batch = timeout_at(until, feed.next_batch()) => batch.unwrap_or(Ok(Vec::new())),

@@ -6,14 +6,7 @@
 //! page. Deleting takes a `POST` to a separate path: with `DELETE`, a request for one item with an accidentally empty
 //! key would delete the whole group.
 
-use std::sync::Arc;
-
-use axum::{
-    Extension,
-    body::Body,
-    extract::State,
-    http::{HeaderMap, HeaderValue, Response, Uri, header},
-};
+use axum::{body::Body, http::Response};
 use bytes::Bytes;
 use dynamo::{
     access::Role,
@@ -22,11 +15,10 @@ use dynamo::{
 use serde_json::json;
 
 use super::{
-    Gateway,
-    keys::json_response,
+    call::Call,
+    operators,
     parameters::{Parameters, Scope},
     problem::Problem,
-    sessions::Origin,
 };
 use admin::{client::Bucket, kv::top_as_json};
 
@@ -79,23 +71,18 @@ impl GroupCall {
     }
 }
 
-pub(super) async fn serve(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response<Body>, Problem> {
-    let call = required("group", GroupCall::of(uri.path()))?;
+pub(super) async fn serve(call: Call) -> Result<Response<Body>, Problem> {
+    let operation = required("group", GroupCall::of(call.head.uri.path()))?;
     let Parameters { consistency, timeout, keep_last, member, limit, after, .. } =
-        Parameters::of(&uri, call.parameters())?;
-    let scope = Scope::routed(&uri)?;
+        call.parameters(operation.parameters())?;
+    let scope = Scope::routed(&call.head.uri)?;
     let (bucket, name) = (scope.bucket()?, scope.group().unwrap_or_default());
     // A group's name is valid if the group can have an item.
     Address::named(&bucket, Some(&name[..]), Bytes::from_static(b"k")).check().map_err(Failure::from)?;
-    let session = gateway.session(&origin, &headers).await?;
+    let session = call.session().await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&bucket), Bucket::timeout).consistency(consistency);
     let (group, ranking) = (bucket.group(name.clone()), bucket.ranking(name));
-    let answer = match call {
+    let answer = match operation {
         GroupCall::Count => json!({"count": group.count().await?}),
         GroupCall::Trim => json!({"deleted": group.trim(required("keep_last", keep_last)?).await?}),
         GroupCall::Clear => json!({"deleted": group.clear().await?}),
@@ -107,9 +94,7 @@ pub(super) async fn serve(
         GroupCall::MemberCount => json!({"count": ranking.count().await?}),
         GroupCall::ClearMembers => json!({"deleted": ranking.clear().await?}),
     };
-    let mut response = json_response(answer.to_string()).map(Body::from);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    Ok(operators::answer(&answer))
 }
 
 fn required<T>(name: &str, value: Option<T>) -> Result<T, Problem> {

@@ -1,23 +1,35 @@
-//! `/health/cluster`: the readiness check for load balancers that should also drop a node that is cut off from all others.
+//! The health checks for supervisors and load balancers.
 
 use std::sync::Arc;
 
 use axum::{
+    body::Body,
     extract::State,
-    http::{StatusCode, header},
-    response::IntoResponse,
+    http::{Response, StatusCode},
 };
 use serde_json::json;
 
-use super::Gateway;
+use super::{Gateway, operators::answer};
 
-pub(super) async fn cluster(State(gateway): State<Arc<Gateway>>) -> impl IntoResponse {
+/// Whether this process serves at all.
+pub(super) async fn live() -> Response<Body> {
+    answer(&json!({"live": true}))
+}
+
+/// Whether clients should use this node. Draining ends it before the node refuses anything.
+pub(super) async fn ready(State(gateway): State<Arc<Gateway>>) -> Response<Body> {
+    readiness(gateway.node.readiness().err())
+}
+
+/// Like [`ready`], for load balancers that should also drop a node that is cut off from all others.
+pub(super) async fn cluster(State(gateway): State<Arc<Gateway>>) -> Response<Body> {
     let node = &gateway.node;
-    let reason =
-        node.readiness().err().or_else(|| node.is_isolated().then_some("this node cannot reach any other node"));
-    let (status, body) = match reason {
-        None => (StatusCode::OK, json!({"ready": true})),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, json!({"ready": false, "reason": reason})),
-    };
-    (status, [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")], body.to_string())
+    readiness(node.readiness().err().or_else(|| node.is_isolated().then_some("this node cannot reach any other node")))
+}
+
+fn readiness(obstacle: Option<&str>) -> Response<Body> {
+    let Some(reason) = obstacle else { return answer(&json!({"ready": true})) };
+    let mut response = answer(&json!({"ready": false, "reason": reason}));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
 }

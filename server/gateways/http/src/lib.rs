@@ -8,6 +8,7 @@
 mod accepting;
 mod arrival;
 mod batch;
+mod call;
 mod changes;
 mod conditions;
 mod console;

@@ -4,21 +4,15 @@
 
 use std::{convert::Infallible, future::ready, sync::Arc};
 
-use axum::{
-    Extension,
-    body::Body,
-    extract::State,
-    http::{HeaderMap, Response, Uri},
-};
+use axum::{body::Body, http::Response};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
 use super::{
-    Gateway,
+    call::Call,
     parameters::{Parameters, Scope},
     problem::Problem,
-    sessions::Origin,
     streaming::{error_line, lines_response},
 };
 use admin::{
@@ -33,16 +27,11 @@ const LINES_AT_ONCE: usize = 64;
 /// the client may read it slowly.
 const VALUE_BYTES_AT_ONCE: u64 = 256 << 10;
 
-pub(super) async fn list(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response<Body>, Problem> {
+pub(super) async fn list(call: Call) -> Result<Response<Body>, Problem> {
     let Parameters { consistency, prefix, limit, after, timeout, segment, groups, .. } =
-        Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after", "segment", "groups"])?;
-    let name = Scope::routed(&uri)?.bucket()?;
-    let session = gateway.session(&origin, &headers).await?;
+        call.parameters(&["level", "r", "timeout", "prefix", "limit", "after", "segment", "groups"])?;
+    let name = Scope::routed(&call.head.uri)?.bucket()?;
+    let session = call.session().await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout);
     let scan = bucket.scan().consistency(consistency);
     let scan = if groups { scan.with_groups() } else { scan };
@@ -60,18 +49,13 @@ pub(super) async fn list(
     respond(lines, LINES_AT_ONCE, session).await
 }
 
-pub(super) async fn list_group(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response<Body>, Problem> {
+pub(super) async fn list_group(call: Call) -> Result<Response<Body>, Problem> {
     let known = ["level", "r", "timeout", "prefix", "start", "end", "limit", "after", "reverse", "values"];
     let Parameters { consistency, timeout, prefix, start, end, limit, after, reverse, values, .. } =
-        Parameters::of(&uri, &known)?;
-    let scope = Scope::routed(&uri)?;
+        call.parameters(&known)?;
+    let scope = Scope::routed(&call.head.uri)?;
     let name = scope.bucket()?;
-    let session = gateway.session(&origin, &headers).await?;
+    let session = call.session().await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout).consistency(consistency);
     let group = bucket.group(scope.group().unwrap_or_default());
     let list = group.list().prefix(prefix).start(start).end(end).after(&after.unwrap_or_default());

@@ -1,46 +1,42 @@
-//! The HTTP routes for cluster administration. They mirror the commands `status`, `ring`, `repair`, `clients`, `bucket`
-//! and `node`, with the same JSON output and the same checks.
+//! The HTTP routes for cluster administration. They mirror the commands `status`, `ring`, `repair`, `clients`, `bucket`,
+//! `node`, `upgrade` and `region`, with the same JSON output and the same checks.
 
 pub(super) mod autopilot;
-pub(super) mod backups;
 pub(super) mod bucket_settings;
 mod fields;
 pub(super) mod load;
-pub(super) mod regions;
-pub(super) mod upgrade;
 pub(super) mod users;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use admin::{
-    AdminError, ErrorKind, bucket,
-    client::{ClientsRequest, ClusterConnection, CommitRequest, parse_conflict_rule},
+    AdminError, ErrorKind, backup, bucket,
+    client::{ClientsRequest, ClusterConnection, CommitRequest, RepairRun},
     clients,
     drain::DrainRequest,
-    repair::{self, RepairReport, RepairRequest},
+    regions,
+    repair::{self, RepairReport},
     ring::{self, names::Names, staged_plan, transfers::TransfersReport},
-    status,
+    status, upgrade,
 };
 use axum::{
-    Extension,
     body::{Body, to_bytes},
-    extract::{Path, State},
-    http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header, request::Parts},
+    extract::Path,
+    http::{HeaderValue, Method, Response, header},
 };
 use dynamo::{
     layout::REPLICAS_MAX,
     staging::{Change, Subject},
 };
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking, time::timeout};
 
 use super::{
-    Gateway,
-    keys::with_status,
-    parameters::{self, Parameters, bucket_of},
+    call::Call,
+    keys::json_response,
+    parameters::{Parameters, bucket_of},
     problem::Problem,
-    sessions::Origin,
 };
 
 /// Maximum body size of an administrative request.
@@ -53,47 +49,58 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Answer = Result<Response<Body>, Problem>;
-type Node = State<Arc<Gateway>>;
-type Caller = Extension<Arc<Origin>>;
 
-/// Runs an action that involves several nodes, on behalf of the caller. It runs to completion even if the caller
-/// disconnects, because a drain that would leave too few nodes serving is rolled back in its last step.
-async fn ask<F: Future<Output = Result<Value, AdminError>>>(
-    gateway: &Gateway,
-    origin: &Origin,
-    (uri, headers): (&Uri, &HeaderMap),
-    work: impl FnOnce(Arc<ClusterConnection>) -> F + Send + 'static,
-) -> Answer {
-    Parameters::of(uri, &[])?;
-    let connection = gateway.audited_session(origin, headers).await?;
-    // These futures are not `Send`, and are rare, so each gets a blocking thread.
-    let runtime = Handle::current();
-    let done = spawn_blocking(move || runtime.block_on(work(connection))).await;
-    let done = done.map_err(|error| Problem::new("internal", error.to_string()).unknown())?;
-    done.map(|value| answer(&value)).map_err(|error| Problem::of_admin(&error))
-}
+impl Call {
+    /// Runs an action that involves several nodes, on behalf of the caller. It runs to completion even if the caller
+    /// disconnects, because a drain that would leave too few nodes serving is rolled back in its last step.
+    async fn ask<T: Serialize>(
+        self,
+        work: impl AsyncFnOnce(&ClusterConnection) -> Result<T, AdminError> + Send + 'static,
+    ) -> Answer {
+        self.parameters(&[])?;
+        let connection = self.gateway.audited_session(&self.origin, &self.head.headers).await?;
+        // These futures are not `Send`, and are rare, so each gets a blocking thread.
+        let runtime = Handle::current();
+        let done = spawn_blocking(move || runtime.block_on(work(&connection)).map(|report| json!(report))).await;
+        let done = done.map_err(|error| Problem::new("internal", error.to_string()).unknown())?;
+        done.map(|value| answer(&value)).map_err(|error| Problem::of_admin(&error))
+    }
 
-/// Like `ask`, for a read-only request, which is canceled when the caller disconnects.
-async fn query<F: Future<Output = Result<Value, AdminError>>>(
-    gateway: &Gateway,
-    origin: &Origin,
-    head: (&Uri, &HeaderMap),
-    work: impl FnOnce(Arc<ClusterConnection>) -> F + Send + 'static,
-) -> Answer {
-    let (waits, gone) = oneshot::channel::<Infallible>();
-    let found = ask(gateway, origin, head, |connection| async move {
-        let late = || AdminError {
-            code: "timeout",
-            ..AdminError::new(ErrorKind::Unavailable, "the nodes did not answer in time")
-        };
-        tokio::select! {
-            found = timeout(TIMEOUT, work(connection)) => found.unwrap_or_else(|_| Err(late())),
-            _ = gone => Err(late()),
-        }
-    });
-    let found = found.await.map_err(Problem::of_read);
-    drop(waits);
-    found
+    /// Like `ask`, for a read-only request, which is canceled when the caller disconnects.
+    async fn query<T: Serialize>(
+        self,
+        work: impl AsyncFnOnce(&ClusterConnection) -> Result<T, AdminError> + Send + 'static,
+    ) -> Answer {
+        let (waits, gone) = oneshot::channel::<Infallible>();
+        let found = self.ask(async move |connection| {
+            let late = || AdminError {
+                code: "timeout",
+                ..AdminError::new(ErrorKind::Unavailable, "the nodes did not answer in time")
+            };
+            tokio::select! {
+                found = timeout(TIMEOUT, work(connection)) => found.unwrap_or_else(|_| Err(late())),
+                _ = gone => Err(late()),
+            }
+        });
+        let found = found.await.map_err(Problem::of_read);
+        drop(waits);
+        found
+    }
+
+    /// Removes the query parameters from a request that has some, because `ask` refuses any that remain.
+    fn take_parameters(&mut self, known: &[&str]) -> Result<Parameters, Problem> {
+        Parameters::of(&std::mem::take(&mut self.head.uri), known)
+    }
+
+    /// Reads the body, after authenticating its sender.
+    async fn read<T: DeserializeOwned>(&self, body: Body) -> Result<T, Problem> {
+        self.gateway.audited_session(&self.origin, &self.head.headers).await?;
+        let late = |_| Problem::new("request_timeout", "timed out reading the request; nothing was done");
+        let body = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES)).await.map_err(late)?;
+        let body = body.map_err(|error| fields::invalid("the request could not be read", error))?;
+        super::deadline::check_after_body(&self.head.headers)?;
+        serde_json::from_slice(&body).map_err(|error| Problem::invalid(format!("{error}; nothing was done")))
+    }
 }
 
 /// Fails if the caller is no user of the cluster, as the nodes decide.
@@ -101,66 +108,44 @@ async fn confirm(connection: &ClusterConnection) -> Result<(), AdminError> {
     Ok(connection.ask_in_turn(async |node| node.status().await).await.map(drop)?)
 }
 
-fn answer(value: &Value) -> Response<Body> {
-    let mut response = with_status(StatusCode::OK, Body::from(value.to_string()));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+pub(super) fn answer(value: &Value) -> Response<Body> {
+    let mut response = json_response(value.to_string()).map(Body::from);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-/// Reads the head and the body of a request, after authenticating its sender.
-async fn read<T: DeserializeOwned>(
-    gateway: &Gateway,
-    origin: &Origin,
-    request: Request<Body>,
-) -> Result<(Parts, T), Problem> {
-    let (head, body) = request.into_parts();
-    gateway.audited_session(origin, &head.headers).await?;
-    let late = |_| Problem::new("request_timeout", "timed out reading the request; nothing was done");
-    let body = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES)).await.map_err(late)?;
-    let body =
-        body.map_err(|error| Problem::invalid(format!("the request could not be read: {error}; nothing was done")))?;
-    super::deadline::check_after_body(&head.headers)?;
-    let body = serde_json::from_slice(&body);
-    Ok((head, body.map_err(|error| Problem::invalid(format!("{error}; nothing was done")))?))
+pub(super) async fn status(call: Call) -> Answer {
+    call.query(async move |connection| {
+        confirm(connection).await?;
+        Ok(status::as_json(&status::query(connection).await))
+    })
+    .await
 }
 
-pub(super) async fn status(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let report = |connection: Arc<ClusterConnection>| async move {
-        confirm(&connection).await?;
-        Ok(status::as_json(&status::query(&connection).await))
-    };
-    query(&gateway, &origin, (&uri, &headers), report).await
+pub(super) async fn ring(call: Call) -> Answer {
+    call.query(async move |connection| {
+        confirm(connection).await?;
+        Ok(ring::show::as_json(&*ring::show::query(connection).await))
+    })
+    .await
 }
 
-pub(super) async fn ring(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let layout = |connection: Arc<ClusterConnection>| async move {
-        confirm(&connection).await?;
-        Ok(ring::show::as_json(&*ring::show::query(&connection).await))
-    };
-    query(&gateway, &origin, (&uri, &headers), layout).await
-}
-
-pub(super) async fn transfers(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let moves = |connection: Arc<ClusterConnection>| async move {
+pub(super) async fn transfers(call: Call) -> Answer {
+    call.query(async move |connection| {
         // Each node refuses whoever may not know its moves, and then the list would be one of errors.
         connection.staging().await?;
         connection.refresh_overview().await;
-        Ok(TransfersReport::query(&connection).await.as_json())
-    };
-    query(&gateway, &origin, (&uri, &headers), moves).await
+        Ok(TransfersReport::query(connection).await.as_json())
+    })
+    .await
 }
 
-pub(super) async fn history(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let history =
-        |connection: Arc<ClusterConnection>| async move { Ok(json!(ring::commit::history(&connection).await?)) };
-    query(&gateway, &origin, (&uri, &headers), history).await
+pub(super) async fn history(call: Call) -> Answer {
+    call.query(ring::commit::history).await
 }
 
-pub(super) async fn plan(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let plan = |connection: Arc<ClusterConnection>| async move { Ok(staged_plan::query(&connection).await?.as_json()) };
-    query(&gateway, &origin, (&uri, &headers), plan).await
+pub(super) async fn plan(call: Call) -> Answer {
+    call.query(async move |connection| Ok(staged_plan::query(connection).await?.as_json())).await
 }
 
 /// A change of the ring, as the command `ring stage` takes it.
@@ -197,20 +182,18 @@ impl RingChange {
 }
 
 /// Stages a change. Nothing moves before it is committed.
-pub(super) async fn stage(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
-    let (head, change): (_, RingChange) = read(&gateway, &origin, request).await?;
-    let stage = |connection: Arc<ClusterConnection>| async move {
-        let report = staged_plan::stage(&connection, |_, names, _| Ok(vec![change.resolve(names)?])).await?;
+pub(super) async fn stage(call: Call, body: Body) -> Answer {
+    let change: RingChange = call.read(body).await?;
+    call.ask(async move |connection| {
+        let report = staged_plan::stage(connection, |_, names, _| Ok(vec![change.resolve(names)?])).await?;
         Ok(report.as_json())
-    };
-    ask(&gateway, &origin, (&head.uri, &head.headers), stage).await
+    })
+    .await
 }
 
 /// Discards all staged changes.
-pub(super) async fn clear(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let clear =
-        |connection: Arc<ClusterConnection>| async move { Ok(staged_plan::clear(&connection).await?.as_json()) };
-    ask(&gateway, &origin, (&uri, &headers), clear).await
+pub(super) async fn clear(call: Call) -> Answer {
+    call.ask(async move |connection| Ok(staged_plan::clear(connection).await?.as_json())).await
 }
 
 /// The plan to commit, as it was shown.
@@ -223,24 +206,21 @@ struct Commit {
     allow_data_loss: bool,
 }
 
-pub(super) async fn commit(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
-    let (head, Commit { epoch, plan, allow_data_loss }) = read(&gateway, &origin, request).await?;
+pub(super) async fn commit(call: Call, body: Body) -> Answer {
+    let Commit { epoch, plan, allow_data_loss } = call.read(body).await?;
     let plan =
         ring::commit::hash(&plan).map_err(|error| Problem::invalid(format!("plan: {error}; nothing was done")))?;
     let commit = CommitRequest { epoch, plan, accept_loss: allow_data_loss, without_acceptors: false };
-    let decide = move |connection: Arc<ClusterConnection>| async move {
-        Ok(json!(ring::commit::decide(&connection, commit).await?))
-    };
-    ask(&gateway, &origin, (&head.uri, &head.headers), decide).await
+    call.ask(async move |connection| ring::commit::decide(connection, commit).await).await
 }
 
-pub(super) async fn repairs(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let repairs = |connection: Arc<ClusterConnection>| async move {
+pub(super) async fn repairs(call: Call) -> Answer {
+    call.query(async move |connection| {
         connection.ask_in_turn(async |node| node.repair_status().await).await?;
-        let nodes = repair::select_nodes(&connection, &[]).await?;
-        Ok(RepairReport::query(&connection, &nodes).await.as_json())
-    };
-    query(&gateway, &origin, (&uri, &headers), repairs).await
+        let nodes = repair::select_nodes(connection, &[]).await?;
+        Ok(RepairReport::query(connection, &nodes).await.as_json())
+    })
+    .await
 }
 
 /// Which repairs to start; all of them if none is named.
@@ -252,101 +232,50 @@ struct Repairs {
     scrub: bool,
 }
 
-pub(super) async fn repair(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
-    let (head, Repairs { exchange, hints, scrub }) = read(&gateway, &origin, request).await?;
-    let request = RepairRequest { exchange, hints, scrub, accept_loss: false };
-    let start = move |connection: Arc<ClusterConnection>| async move {
-        connection.ask_in_turn(async |node| node.repair(request.tasks()).await).await?;
+pub(super) async fn repair(call: Call, body: Body) -> Answer {
+    let Repairs { exchange, hints, scrub } = call.read(body).await?;
+    let run = repair::tasks(RepairRun { exchange, hints, scrub, accept_loss: false });
+    call.ask(async move |connection| {
+        connection.ask_in_turn(async |node| node.repair(run).await).await?;
         connection.refresh_overview().await;
-        Ok(request.start(&connection, &connection.present()).await.as_json())
-    };
-    ask(&gateway, &origin, (&head.uri, &head.headers), start).await
+        Ok(RepairReport::start(connection, &connection.present(), run).await.as_json())
+    })
+    .await
 }
 
-pub(super) async fn clients(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let clients = |connection: Arc<ClusterConnection>| async move {
+pub(super) async fn clients(call: Call) -> Answer {
+    call.query(async move |connection| {
         let list_only = ClientsRequest::default();
         connection.ask_in_turn(async |node| node.clients(list_only.clone()).await).await?;
-        let replies = clients::query_with_rates(&connection, &list_only).await;
+        let replies = clients::query_with_rates(connection, &list_only).await;
         Ok(clients::as_json(&replies))
-    };
-    query(&gateway, &origin, (&uri, &headers), clients).await
+    })
+    .await
 }
 
-pub(super) async fn buckets(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let buckets = |connection: Arc<ClusterConnection>| async move { bucket_report(&connection, None).await };
-    query(&gateway, &origin, (&uri, &headers), buckets).await
+pub(super) async fn buckets(call: Call) -> Answer {
+    call.query(async move |connection| bucket_report(connection, None).await).await
 }
 
-pub(super) async fn one_bucket(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Answer {
+pub(super) async fn one_bucket(call: Call, Path(name): Path<String>) -> Answer {
     let name = bucket_of(&name)?;
-    let bucket = |connection: Arc<ClusterConnection>| async move { bucket_report(&connection, Some(&name)).await };
-    query(&gateway, &origin, (&uri, &headers), bucket).await
-}
-
-/// The properties that a bucket must have; any if they are left out.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Properties {
-    conflict_rule: Option<String>,
-    level: Option<String>,
-    max_bytes: Option<fields::Size>,
-    when_full: Option<bucket::WhenFull>,
-    compression: Option<bucket::Compression>,
-    feed: Option<String>,
-    deletion_protection: Option<bool>,
-}
-
-/// Creates a bucket unless it exists.
-pub(super) async fn ensure_bucket(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    request: Request<Body>,
-) -> Answer {
-    let name = bucket_of(&name)?;
-    let (head, Properties { conflict_rule, level, max_bytes, when_full, compression, feed, deletion_protection }) =
-        read(&gateway, &origin, request).await?;
-    let options = bucket::OptionChange::new(fields::size("max_bytes", max_bytes)?, when_full, compression)
-        .with_feed(fields::retention_ms(feed.as_deref())?)
-        .with_deletion_protection(deletion_protection);
-    let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
-    let level = level.as_deref().map(parameters::level).transpose();
-    let level =
-        level.map_err(|_| Problem::invalid("level: expected one, available, quorum or all; nothing was done"))?;
-    let ensure = move |connection: Arc<ClusterConnection>| async move {
-        bucket::create::ensure(&connection, &name, rule, level, options).await
-    };
-    ask(&gateway, &origin, (&head.uri, &head.headers), ensure).await
+    call.query(async move |connection| bucket_report(connection, Some(&name)).await).await
 }
 
 /// Deletes all keys of a bucket, and resets its properties. The name is given twice, since a path of a key may be cut short by mistake.
-pub(super) async fn drop_bucket(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Answer {
+pub(super) async fn drop_bucket(mut call: Call, Path(name): Path<String>) -> Answer {
     let name = bucket_of(&name)?;
-    if Parameters::of(&uri, &["confirm"])?.confirm.as_ref() != Some(&name) {
+    if call.take_parameters(&["confirm"])?.confirm.as_ref() != Some(&name) {
         return Err(Problem::invalid(format!(
             "this would delete all keys of {name}; nothing was done. Add ?confirm={name}"
         )));
     }
-    let drop = move |connection: Arc<ClusterConnection>| async move {
-        let keys = bucket::empty::delete_keys(&connection, &name, true, |_, _| ()).await?;
-        bucket::empty::remove_limits(&connection, &name).await?;
+    call.ask(async move |connection| {
+        let keys = bucket::empty::delete_keys(connection, &name, true, |_, _| ()).await?;
+        bucket::empty::remove_limits(connection, &name).await?;
         Ok(json!({"bucket": name, "keys": keys, "deleted": true}))
-    };
-    // The query has been checked.
-    ask(&gateway, &origin, (&Uri::default(), &headers), drop).await
+    })
+    .await
 }
 
 async fn bucket_report(connection: &ClusterConnection, name: Option<&str>) -> Result<Value, AdminError> {
@@ -355,35 +284,30 @@ async fn bucket_report(connection: &ClusterConnection, name: Option<&str>) -> Re
 }
 
 /// Drains a node, or undoes that, with the checks of the command.
-pub(super) async fn drain(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Answer {
-    let drain = move |connection: Arc<ClusterConnection>| async move {
-        let request = DrainRequest { name: &name, undo: method == Method::DELETE, force: false, wait: None };
-        let (in_flight, _) = request.run(&connection).await?;
+pub(super) async fn drain(call: Call, Path(name): Path<String>) -> Answer {
+    let undo = call.head.method == Method::DELETE;
+    call.ask(async move |connection| {
+        let request = DrainRequest { name: &name, undo, force: false, wait: None };
+        let (in_flight, _) = request.run(connection).await?;
         Ok(request.as_json(in_flight))
-    };
-    ask(&gateway, &origin, (&uri, &headers), drain).await
+    })
+    .await
 }
 
-/// Whether this process serves at all.
-pub(super) async fn live() -> Response<Body> {
-    answer(&json!({"live": true}))
+pub(super) async fn upgrade(call: Call) -> Answer {
+    call.query(async |connection| Ok(upgrade::as_json(&upgrade::query(connection).await))).await
 }
 
-/// Whether clients should use this node. Draining ends it before the node refuses anything.
-pub(super) async fn ready(State(gateway): State<Arc<Gateway>>) -> Response<Body> {
-    match gateway.node.readiness() {
-        Ok(()) => answer(&json!({"ready": true})),
-        Err(why) => {
-            let mut response = answer(&json!({"ready": false, "reason": why}));
-            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-            response
-        }
-    }
+pub(super) async fn finalize(call: Call) -> Answer {
+    call.ask(upgrade::finalize).await
+}
+
+/// Changes are made with `quorate region`.
+pub(super) async fn regions(call: Call) -> Answer {
+    call.query(regions::status).await
+}
+
+/// The backups that the cluster has recorded. Nodes hold no storage credentials, so no route creates or restores one.
+pub(super) async fn backups(call: Call) -> Answer {
+    call.query(backup::history).await
 }

@@ -4,9 +4,9 @@
 use std::{rc::Rc, sync::Arc};
 
 use axum::{
-    Extension, Router,
+    Router,
     body::{Body, to_bytes},
-    extract::{DefaultBodyLimit, State},
+    extract::DefaultBodyLimit,
     http::{
         HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
         request::Parts, uri::Authority,
@@ -21,13 +21,15 @@ use tokio::task::JoinSet;
 use tower_service::Service;
 
 use super::{
-    Gateway, batch, changes, console,
+    Gateway, batch,
+    call::Call,
+    changes, console,
     deadline::Deadline,
     groups::{self, GroupCall},
     health, keys, listing,
     memory::{ConnectionMemory, responses_exhausted},
     metrics,
-    operators::{self, autopilot, backups, bucket_settings, load, regions, upgrade, users},
+    operators::{self, autopilot, bucket_settings, load, users},
     parameters::{Parameters, Scope, TRACEPARENT},
     problem::Problem,
     received::{read_body, received},
@@ -80,7 +82,7 @@ fn routes() -> Vec<Route> {
         ("post", "/v1/buckets/{bucket}/groups/{group}/ranking/clear", post(groups::serve)),
         ("get", "/v1/buckets", get(operators::buckets)),
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
-        ("put", "/v1/buckets/{bucket}", put(operators::ensure_bucket)),
+        ("put", "/v1/buckets/{bucket}", put(bucket_settings::ensure)),
         ("delete", "/v1/buckets/{bucket}", delete(operators::drop_bucket)),
         ("post", "/v1/buckets", post(bucket_settings::create)),
         ("patch", "/v1/buckets/{bucket}", patch(bucket_settings::set)),
@@ -96,10 +98,10 @@ fn routes() -> Vec<Route> {
         ("post", "/v1/hot-keys", post(load::hot_keys)),
         ("get", "/v1/slow", get(load::slow)),
         ("get", "/v1/disk", get(load::disk)),
-        ("get", "/v1/upgrade", get(upgrade::status)),
-        ("post", "/v1/upgrade/finalize", post(upgrade::finalize)),
-        ("get", "/v1/regions", get(regions::status)),
-        ("get", "/v1/backups", get(backups::history)),
+        ("get", "/v1/upgrade", get(operators::upgrade)),
+        ("post", "/v1/upgrade/finalize", post(operators::finalize)),
+        ("get", "/v1/regions", get(operators::regions)),
+        ("get", "/v1/backups", get(operators::backups)),
         ("get", "/v1/autopilot", get(autopilot::status)),
         ("patch", "/v1/autopilot", patch(autopilot::set)),
         ("put", "/v1/autopilot/pause", put(autopilot::pause)),
@@ -117,8 +119,8 @@ fn routes() -> Vec<Route> {
         ("get", "/v1/clients", get(operators::clients)),
         ("put", "/v1/nodes/{node}/drain", put(operators::drain)),
         ("delete", "/v1/nodes/{node}/drain", delete(operators::drain)),
-        ("get", "/health/live", get(operators::live)),
-        ("get", "/health/ready", get(operators::ready)),
+        ("get", "/health/live", get(health::live)),
+        ("get", "/health/ready", get(health::ready)),
         ("get", "/health/cluster", get(health::cluster)),
     ]
 }
@@ -323,15 +325,16 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
 
 /// Answers a request that may change something, unless it is late.
 async fn route_change(connection: &Connection, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
-    let Parts { method, uri, headers, .. } = head;
+    let Parts { method, uri, .. } = head;
     let Some(call) = GroupCall::of(uri.path()).filter(|call| call.deletes() && *method == Method::POST) else {
         let deadline = Deadline::of(connection, head, None).await?;
         return deadline.run(connection, async { Ok(route(connection, head, body).await) }).await;
     };
     let deadline = Deadline::of(connection, head, Parameters::of(uri, call.parameters())?.timeout).await?;
     // It stays on this worker: after a stall, another thread could delete the next page before it is canceled.
-    let (gateway, origin) = (State(Arc::clone(&connection.gateway)), Extension(Arc::clone(&connection.origin)));
-    deadline.run_steps(connection, Box::pin(groups::serve(gateway, origin, uri.clone(), headers.clone()))).await
+    let request =
+        Call { gateway: Arc::clone(&connection.gateway), origin: Arc::clone(&connection.origin), head: head.clone() };
+    deadline.run_steps(connection, Box::pin(groups::serve(request))).await
 }
 
 /// Whether a route changes something and would ignore a body or a condition that is meant to limit the change.

@@ -1,4 +1,5 @@
-//! The HTTP routes for the properties and limits of buckets. They mirror `quorate bucket create`, `set` and `limit`.
+//! The HTTP routes for the properties and limits of buckets. They mirror `quorate bucket create`, `ensure`, `set` and
+//! `limit`.
 
 use admin::{
     AdminError,
@@ -6,22 +7,17 @@ use admin::{
     client::{Limits, parse_conflict_rule},
     users,
 };
-use axum::{
-    body::Body,
-    extract::{Path, State},
-    http::{HeaderMap, Request, Uri},
-};
-use dynamo::layout::{BucketProperties, REPLICAS_MAX};
+use axum::{body::Body, extract::Path};
+use dynamo::layout::{BucketProperties, ConflictRule, Level, REPLICAS_MAX};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    Answer, Caller, Node, ask,
+    Answer, Call,
     fields::{LimitFields, Size, invalid, retention_ms, size},
-    query, read,
 };
 use crate::{
-    parameters::{self, Parameters, bucket_of},
+    parameters::{self, bucket_of},
     problem::Problem,
 };
 
@@ -49,37 +45,45 @@ struct PropertyFields {
     deletion_protection: Option<bool>,
 }
 
-pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    query(&gateway, &origin, (&uri, &headers), |connection| async move { settings::list(&connection).await }).await
+pub(crate) async fn list(call: Call) -> Answer {
+    call.query(settings::list).await
 }
 
-pub(crate) async fn create(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
-    let (head, NewBucket { bucket, properties, limits }) = read(&gateway, &origin, request).await?;
+pub(crate) async fn create(call: Call, body: Body) -> Answer {
+    let NewBucket { bucket, properties, limits } = call.read(body).await?;
     let options = properties.options()?;
     let (name, apply, limits) = (bucket_of(&bucket)?, properties.parse()?, limits.parse()?.apply(Limits::default()));
-    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+    call.ask(async move |connection| {
         let properties = create::checked(apply(BucketProperties::default()))?;
-        create::check_absent(&connection, &name).await?;
-        Ok(json!(create::create(&connection, &name, &properties, limits, options).await?))
+        create::check_absent(connection, &name).await?;
+        create::create(connection, &name, &properties, limits, options).await
     })
     .await
 }
 
-pub(crate) async fn set(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    request: Request<Body>,
-) -> Answer {
-    let (head, properties): (_, PropertyFields) = read(&gateway, &origin, request).await?;
+/// Creates a bucket unless it exists, and checks the properties that are given.
+pub(crate) async fn ensure(call: Call, Path(name): Path<String>, body: Body) -> Answer {
+    let name = bucket_of(&name)?;
+    let properties: PropertyFields = call.read(body).await?;
+    if properties.r.or(properties.w).is_some() {
+        return Err(invalid("r and w", "only POST and PATCH accept them"));
+    }
+    let options = properties.options()?;
+    let rule = properties.rule()?;
+    let level = properties.level()?;
+    call.ask(async move |connection| create::ensure(connection, &name, rule, level, options).await).await
+}
+
+pub(crate) async fn set(mut call: Call, Path(name): Path<String>, body: Body) -> Answer {
+    let properties: PropertyFields = call.read(body).await?;
     let options = properties.options()?;
     let is_named = !matches!(properties, PropertyFields { conflict_rule: None, level: None, r: None, w: None, .. });
     let names_rule = properties.conflict_rule.is_some();
     let (name, apply) = (bucket_of(&name)?, properties.parse()?);
-    let is_confirmed = Parameters::of(&head.uri, &["confirm"])?.confirm.as_ref() == Some(&name);
-    ask(&gateway, &origin, (&Uri::default(), &head.headers), move |connection| async move {
+    let is_confirmed = call.take_parameters(&["confirm"])?.confirm.as_ref() == Some(&name);
+    call.ask(async move |connection| {
         if names_rule && !is_confirmed {
-            create::check_rule_change(&connection, &name, &apply, &format!("add ?confirm={name}")).await?;
+            create::check_rule_change(connection, &name, &apply, &format!("add ?confirm={name}")).await?;
         }
         let change = |before| match settings::changed(before, &apply)? {
             (_, true) if !is_confirmed => Err(AdminError::invalid(format!(
@@ -87,21 +91,16 @@ pub(crate) async fn set(
             ))),
             (properties, _) => Ok(properties),
         };
-        Ok(create::set(&connection, &name, change, is_named, options).await?.as_json())
+        Ok(create::set(connection, &name, change, is_named, options).await?.as_json())
     })
     .await
 }
 
-pub(crate) async fn limit(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    request: Request<Body>,
-) -> Answer {
-    let (head, limits): (_, LimitFields) = read(&gateway, &origin, request).await?;
+pub(crate) async fn limit(call: Call, Path(name): Path<String>, body: Body) -> Answer {
+    let limits: LimitFields = call.read(body).await?;
     let (name, limits) = (bucket_of(&name)?, limits.parse()?);
-    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
-        let limits = limits.limit_bucket(&connection, &name).await?;
+    call.ask(async move |connection| {
+        let limits = limits.limit_bucket(connection, &name).await?;
         Ok(json!({"bucket": name, "limits": users::limits_as_json(&limits)}))
     })
     .await
@@ -114,12 +113,20 @@ impl PropertyFields {
             .with_deletion_protection(self.deletion_protection))
     }
 
+    fn rule(&self) -> Result<Option<ConflictRule>, Problem> {
+        Ok(self.conflict_rule.as_deref().map(parse_conflict_rule).transpose()?)
+    }
+
+    fn level(&self) -> Result<Option<Level>, Problem> {
+        let level = self.level.as_deref().map(parameters::level).transpose();
+        level.map_err(|_| invalid("level", "expected one, available, quorum or all"))
+    }
+
     /// A function that changes the given properties and keeps the others.
     fn parse(self) -> Result<impl Fn(BucketProperties) -> BucketProperties, Problem> {
-        let Self { conflict_rule, level, r, w, .. } = self;
-        let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
-        let level = level.as_deref().map(parameters::level).transpose();
-        let level = level.map_err(|_| invalid("level", "expected one, available, quorum or all"))?;
+        let Self { r, w, .. } = self;
+        let rule = self.rule()?;
+        let level = self.level()?;
         if r.max(w) > Some(REPLICAS_MAX) {
             return Err(invalid("r and w", format!("must be 0 to {REPLICAS_MAX}")));
         }

@@ -1,25 +1,18 @@
 //! The HTTP routes for users and their rights, tokens and limits. They mirror `quorate auth`. Authorization is left to
 //! the nodes that execute each request.
 
-use std::sync::Arc;
-
 use admin::{
     AdminError,
     client::{ClusterConnection, Right, Role, UserChange, UsersRequest},
     users,
 };
-use axum::{
-    body::Body,
-    extract::{Path, State},
-    http::{HeaderMap, Request, Uri},
-};
+use axum::{body::Body, extract::Path, http::Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Answer, Caller, Node, answer, ask,
+    Answer, Call, answer,
     fields::{LimitFields, duration, invalid},
-    query, read,
 };
 use crate::{parameters::Parameters, problem::Problem, router::Connection};
 
@@ -67,92 +60,63 @@ pub(crate) fn whoami(Connection { gateway, caller, .. }: &Connection, token: &[u
     })))
 }
 
-pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    query(&gateway, &origin, (&uri, &headers), |connection| async move {
-        Ok(users::as_json(&users::ask(&connection, UsersRequest::List).await?))
-    })
-    .await
+pub(crate) async fn list(call: Call) -> Answer {
+    call.query(async move |connection| Ok(users::as_json(&users::ask(connection, UsersRequest::List).await?))).await
 }
 
-pub(crate) async fn add(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
-    let (head, NewUser { name, rights, no_token }) = read(&gateway, &origin, request).await?;
+pub(crate) async fn add(call: Call, body: Body) -> Answer {
+    let NewUser { name, rights, no_token } = call.read(body).await?;
     let grant = parse_rights(rights)?;
-    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+    call.ask(async move |connection| {
         let (token, add_token) = (!no_token).then(|| users::new_token(&name, None)).transpose()?.unzip();
         let change = UserChange { name, grant, add_token, ..UserChange::default() };
-        users::check_name(&connection, &change, true).await?;
-        apply(&connection, change, token).await
+        apply(connection, change, true, token).await
     })
     .await
 }
 
-pub(crate) async fn change(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    request: Request<Body>,
-) -> Answer {
-    let (head, Changes { grant, revoke, limits }) = read(&gateway, &origin, request).await?;
+pub(crate) async fn change(call: Call, Path(name): Path<String>, body: Body) -> Answer {
+    let Changes { grant, revoke, limits } = call.read(body).await?;
     let (grant, revoke, limits) =
         (parse_rights(grant)?, parse_rights(revoke)?, limits.map(LimitFields::parse).transpose()?);
-    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+    call.ask(async move |connection| {
         let mut change = UserChange { name, grant, revoke, ..UserChange::default() };
         if let Some(limits) = limits {
-            change.limits = Some(limits.for_user(&connection, &change.name).await?);
+            change.limits = Some(limits.for_user(connection, &change.name).await?);
         }
-        update(connection, change, None).await
+        apply(connection, change, false, None).await
     })
     .await
 }
 
-pub(crate) async fn remove(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Answer {
+pub(crate) async fn remove(call: Call, Path(name): Path<String>) -> Answer {
     let change = UserChange { name, is_removal: true, ..UserChange::default() };
-    ask(&gateway, &origin, (&uri, &headers), |connection| update(connection, change, None)).await
+    call.ask(async move |connection| apply(connection, change, false, None).await).await
 }
 
-pub(crate) async fn add_token(
-    State(gateway): Node,
-    origin: Caller,
-    Path(name): Path<String>,
-    request: Request<Body>,
-) -> Answer {
-    let (head, NewToken { expires }) = read(&gateway, &origin, request).await?;
+pub(crate) async fn add_token(call: Call, Path(name): Path<String>, body: Body) -> Answer {
+    let NewToken { expires } = call.read(body).await?;
     let expires = duration("expires", expires.as_deref())?;
-    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+    call.ask(async move |connection| {
         let (token, hash) = users::new_token(&name, expires)?;
-        update(connection, UserChange { name, add_token: Some(hash), ..UserChange::default() }, Some(token)).await
+        let change = UserChange { name, add_token: Some(hash), ..UserChange::default() };
+        apply(connection, change, false, Some(token)).await
     })
     .await
 }
 
-pub(crate) async fn remove_token(
-    State(gateway): Node,
-    origin: Caller,
-    Path((name, token)): Path<(String, String)>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Answer {
+pub(crate) async fn remove_token(call: Call, Path((name, token)): Path<(String, String)>) -> Answer {
     let change = UserChange { name, remove_tokens: vec![token.to_lowercase()], ..UserChange::default() };
-    ask(&gateway, &origin, (&uri, &headers), |connection| update(connection, change, None)).await
+    call.ask(async move |connection| apply(connection, change, false, None).await).await
 }
 
-/// Changes a user who must exist.
-async fn update(
-    connection: Arc<ClusterConnection>,
+async fn apply(
+    connection: &ClusterConnection,
     change: UserChange,
+    is_new: bool,
     token: Option<String>,
 ) -> Result<Value, AdminError> {
-    users::check_name(&connection, &change, false).await?;
-    apply(&connection, change, token).await
-}
-
-async fn apply(connection: &ClusterConnection, change: UserChange, token: Option<String>) -> Result<Value, AdminError> {
+    users::check_name(connection, &change, is_new).await?;
     let name = change.name.clone();
     let table = users::ask(connection, UsersRequest::User(change)).await?;
     Ok(json!({"user": table.users.iter().find(|user| user.name == name).map(users::user_as_json), "token": token}))
