@@ -36,7 +36,8 @@ pub fn start(log: &Log) -> Logging {
     let (queue, guard) = lines::start(stderr());
     let dropped = queue.error_counter();
     let has_colours = stderr().is_terminal();
-    let writer = move || EscapingWriter { out: queue.clone(), has_colours };
+    let is_json = matches!(log.format, LogFormat::Json);
+    let writer = move || EscapingWriter { out: queue.clone(), has_colours, is_json };
     let layer = fmt::layer().with_writer(writer).with_ansi(has_colours);
     let subscriber = registry().with(filter).with(repeats.clone());
     let started = match log.format {
