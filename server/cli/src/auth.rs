@@ -22,7 +22,7 @@ use super::{
 #[derive(Debug, Subcommand)]
 pub enum Auth {
     /// List all users and their permissions.
-    List(List),
+    List(Cluster),
     Add(Add),
     /// Grant permissions to a user.
     Grant(Change),
@@ -35,12 +35,6 @@ pub enum Auth {
     Remove(Remove),
     Disable(Disable),
     Recover(recover::Recover),
-}
-
-#[derive(Debug, Args)]
-pub struct List {
-    #[command(flatten)]
-    cluster: Cluster,
 }
 
 /// Roles in buckets. A bucket is named in full, or by the beginning of its name and `*`.
@@ -257,7 +251,7 @@ impl Auth {
         let of = |name: String| UserChange { name, ..UserChange::default() };
         let is_new = matches!(self, Self::Add(_));
         let (cluster, change, token) = match self {
-            Self::List(List { cluster }) => return list(&cluster, &ask(&cluster, UsersRequest::List)?),
+            Self::List(cluster) => return list(&cluster, &ask(&cluster, UsersRequest::List)?),
             Self::Recover(arguments) => return arguments.run(),
             Self::Disable(arguments) => return disable(arguments),
             Self::Method(arguments) => return method(arguments),
@@ -331,10 +325,7 @@ fn disable(Disable { yes, cluster }: Disable) -> Result<Exit, CommandError> {
 }
 
 fn list(cluster: &Cluster, users: &Users) -> Result<Exit, CommandError> {
-    match cluster.output {
-        Output::Json => output::print_json(&users::as_json(users))?,
-        Output::Table => print(users)?,
-    }
+    cluster.output.show(&users::as_json(users), || print(users))?;
     Ok(Exit::Done)
 }
 

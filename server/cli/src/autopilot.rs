@@ -91,10 +91,7 @@ pub(crate) fn request(
     print: impl FnOnce(&AutopilotReport) -> std::io::Result<()>,
 ) -> Result<Exit, CommandError> {
     let report = client::with_connection(cluster, async |connection| Ok(autopilot::apply(connection, action).await?))?;
-    match cluster.output {
-        Output::Json => output::print_json(&report)?,
-        Output::Table => print(&report)?,
-    }
+    cluster.output.show(&report, || print(&report))?;
     if !report.unknown.is_empty() {
         eprintln!(
             "quorate: warning: the ring has no record of {}; check the spelling unless the node is new",

@@ -27,7 +27,7 @@ use super::{
     client,
     exit::{CommandError, Exit},
     local::{LocalCluster, NODES_MAX, Setup},
-    output::{self, Output},
+    output,
 };
 
 /// The default bucket for benchmark data, so that no other bucket is touched.
@@ -194,10 +194,7 @@ impl Bench {
         let report = if has_limits { self.with_limits(report, stores, &directory).await? } else { report };
         // With it goes a temporary directory, in which the limits were measured.
         drop(kept);
-        match self.cluster.output {
-            Output::Table => print::print(&report, &self.replicas, self.random_node)?,
-            Output::Json => output::print_json(&report)?,
-        }
+        self.cluster.output.show(&report, || print::print(&report, &self.replicas, self.random_node))?;
         let measured = &report.measured;
         let bad = !measured.wrong.is_empty() || !measured.errors.is_empty() || measured.unfinished > 0;
         Ok(if bad { Exit::Different } else { Exit::Done })

@@ -28,7 +28,12 @@ use super::{
 
 #[derive(Debug, Subcommand)]
 pub enum Bucket {
-    List(List),
+    /// List all buckets with the number and size of their live keys and dead records.
+    #[command(
+        after_help = "Dead records are deleted or expired, but not reaped yet. Each key counts once, however many replicas \
+        it has. Every node reads all of its records to count them."
+    )]
+    List(Cluster),
     Describe(Describe),
     Create(Create),
     Ensure(create::Ensure),
@@ -37,17 +42,6 @@ pub enum Bucket {
     Claim(claim::Claim),
     Empty(Empty),
     Drop(Drop),
-}
-
-/// List all buckets with the number and size of their live keys and dead records.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Dead records are deleted or expired, but not reaped yet. Each key counts once, however many replicas \
-        it has. Every node reads all of its records to count them."
-)]
-pub struct List {
-    #[command(flatten)]
-    cluster: Cluster,
 }
 
 /// Show a bucket's live keys, dead records, consistency level, conflict rule and limits.
@@ -88,7 +82,7 @@ pub struct Limit {
 impl Bucket {
     pub fn run(self) -> Result<Exit, CommandError> {
         match self {
-            Self::List(List { cluster }) => show(&cluster, None),
+            Self::List(cluster) => show(&cluster, None),
             Self::Describe(Describe { name, cluster }) => show(&cluster, Some(&name)),
             Self::Limit(Limit { name, limits, cluster }) => {
                 let change = limits.change();

@@ -8,7 +8,7 @@ use super::{
     client::{self, ClientsRequest, NodeReply},
     encoding::escaped,
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
 /// List clients with their recent rates, busiest first, or close their connections.
@@ -49,10 +49,7 @@ impl Clients {
         let replies = client::with_connection(&cluster, async |connection| {
             Ok(clients::query_with_rates(connection, &request).await)
         })?;
-        match cluster.output {
-            Output::Json => output::print_json(&clients::as_json(&replies))?,
-            Output::Table => print_table(&replies, connections)?,
-        }
+        cluster.output.show(&clients::as_json(&replies), || print_table(&replies, connections))?;
         let silent = replies.iter().filter(|reply| reply.answer.is_err()).count();
         if silent == replies.len()
             && let Some(Err(error)) = replies.into_iter().next().map(|reply| reply.answer)

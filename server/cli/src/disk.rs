@@ -7,7 +7,7 @@ use super::{
     arguments::Cluster,
     client,
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
 /// Show what uses disk space, by node and by bucket, and how long writes wait for each disk.
@@ -41,10 +41,7 @@ impl Disk {
             Ok(disk_use::query(connection, &connection.find_nodes(&self.nodes)?).await?)
         })?;
         report.nodes.failures.iter().for_each(|(name, error)| eprintln!("{name}: {error}"));
-        match self.cluster.output {
-            Output::Json => output::print_json(&report.as_json())?,
-            Output::Table => print_tables(&report, self.count.into())?,
-        }
+        self.cluster.output.show(&report.as_json(), || print_tables(&report, self.count.into()))?;
         Ok(if report.nodes.failures.is_empty() { Exit::Done } else { Exit::Different })
     }
 }

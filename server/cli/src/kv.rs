@@ -31,7 +31,10 @@ mod watch;
 use clap::Subcommand;
 
 pub(super) use self::key::KeyArguments;
-use super::exit::{CommandError, Exit};
+use super::{
+    client::block_on,
+    exit::{CommandError, Exit},
+};
 
 #[derive(Debug, Subcommand)]
 pub enum Kv {
@@ -79,16 +82,16 @@ impl Kv {
             Self::Map(command) => command.run(),
             Self::Group(command) => command.run(),
             Self::Ranking(command) => command.run(),
-            Self::Scan(command) => command.run(),
+            Self::Scan(command) => block_on(command.run()),
             Self::List(command) => command.run(),
-            Self::Watch(command) => command.run(),
-            Self::Changes(command) => command.run(),
+            Self::Watch(command) => block_on(command.run()),
+            Self::Changes(command) => block_on(command.run()),
             Self::Inspect(command) => command.run(),
             Self::Lock(command) => command.run(),
             Self::Guard(command) => command.run(),
             Self::Load(command) => command.run(),
             Self::Dump(command) => command.run(),
-            Self::Verify(command) => command.run(),
+            Self::Verify(command) => block_on(command.run()),
         }
     }
 }

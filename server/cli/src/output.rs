@@ -73,11 +73,20 @@ pub fn unconfirmed() -> CommandError {
 impl Output {
     /// Prints a successful command's result in this format.
     pub fn print(self, json: &impl Serialize, text: &str) -> Result<Exit, CommandError> {
-        match self {
-            Self::Json => print_json(json)?,
-            Self::Table => print_line(text)?,
-        }
+        self.show(json, || print_line(text))?;
         Ok(Exit::Done)
+    }
+
+    /// Prints a result as JSON, or calls `print_table`.
+    pub fn show<E: From<io::Error>>(
+        self,
+        json: &impl Serialize,
+        print_table: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        match self {
+            Self::Json => Ok(print_json(json)?),
+            Self::Table => print_table(),
+        }
     }
 }
 

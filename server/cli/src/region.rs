@@ -24,7 +24,13 @@ pub enum Region {
     Add(Add),
     Remove(Remove),
     Promote(Promote),
-    Status(status::Status),
+    /// Show the regions, the replication lag between them, and any change in progress.
+    #[command(after_help = "LAG is the age of the oldest queued write. DIRTY counts the partitions with writes that \
+        missed the queue and must be synced. Every write acknowledged at quorum before LAST SYNC has arrived.
+
+The exit code is 0 if writes reach all regions, and 6 otherwise. The command can take 5 s when a region has just \
+        stopped responding.")]
+    Status(Cluster),
 }
 
 /// Link an empty cluster as a new region, and copy all data to it.
@@ -126,7 +132,7 @@ impl Region {
             }
             Self::Remove(remove) => remove.run(),
             Self::Promote(Promote { name, options }) => options.run(&[RegionAction::Promote { name }]),
-            Self::Status(status) => status.run(),
+            Self::Status(cluster) => status::run(&cluster),
         }
     }
 }

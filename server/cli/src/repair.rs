@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use admin::repair::{self, RepairReport, RepairRequest};
+use admin::repair::{self, RepairReport};
 use clap::{Args, Subcommand};
 
 use super::{
     arguments::{self, Cluster},
-    client::{self, NodeReply, RepairStatus, RepairTask},
+    client::{self, NodeReply, RepairRun, RepairStatus, RepairTask},
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
 #[derive(Debug, Subcommand)]
@@ -55,18 +55,13 @@ impl Status {
         client::with_connection(&self.cluster, async |connection| {
             let nodes = repair::select_nodes(connection, &self.node).await?;
             let report = RepairReport::query(connection, &nodes).await;
-            print(self.cluster.output, &report)?;
-            Ok(exit(&report))
+            self.cluster.output.show(&report.as_json(), || print(&report))?;
+            Ok(exit(&report, true))
         })
     }
 }
 
-fn print(output: Output, report: &RepairReport) -> Result<(), CommandError> {
-    if output == Output::Json {
-        output::print_json(&report.as_json())?;
-        return Ok(());
-    }
-    let RepairReport { layout, answers } = report;
+fn print(RepairReport { layout, answers }: &RepairReport) -> Result<(), CommandError> {
     tasks(answers).print()?;
     let mut hints = Rows::new("NODE | HINTS FOR | >OBJECTS | >SIZE | >REFUSED");
     for NodeReply { name, answer, .. } in answers {
@@ -128,10 +123,10 @@ fn last(task: &RepairTask) -> String {
     task.last_milliseconds_ago.map_or_else(|| "never".to_owned(), ago)
 }
 
-fn exit(report: &RepairReport) -> Exit {
+fn exit(report: &RepairReport, with_hints: bool) -> Exit {
     if !report.has_all_answers() {
         Exit::Unavailable
-    } else if report.has_backlog(true) {
+    } else if report.has_backlog(with_hints) {
         Exit::Different
     } else {
         Exit::Done
@@ -190,26 +185,17 @@ impl Run {
     fn run(self) -> Result<Exit, CommandError> {
         client::with_connection(&self.cluster, async |connection| {
             let nodes = repair::select_nodes(connection, &self.node).await?;
-            let request = self.request();
-            let mut report = request.start(connection, &nodes).await;
+            let Self { exchange, hints, scrub, accept_loss, .. } = self;
+            let run = repair::tasks(RepairRun { exchange, hints, scrub, accept_loss });
+            let mut report = RepairReport::start(connection, &nodes, run).await;
             let show = |running: &[String]| eprintln!("quorate: {}", running.join(", "));
-            let is_over = !self.wait || request.wait(connection, &mut report, self.wait_timeout, show).await;
-            print(self.cluster.output, &report)?;
-            Ok(self.exit(&report, is_over))
+            let is_over = !self.wait || report.wait(connection, run, self.wait_timeout, show).await;
+            self.cluster.output.show(&report.as_json(), || print(&report))?;
+            Ok(match exit(&report, run.hints) {
+                _ if !is_over => Exit::Unavailable,
+                Exit::Different if !self.wait => Exit::Done,
+                exit => exit,
+            })
         })
-    }
-
-    fn request(&self) -> RepairRequest {
-        RepairRequest { exchange: self.exchange, hints: self.hints, scrub: self.scrub, accept_loss: self.accept_loss }
-    }
-
-    fn exit(&self, report: &RepairReport, is_over: bool) -> Exit {
-        if !report.has_all_answers() || !is_over {
-            Exit::Unavailable
-        } else if self.wait && report.has_backlog(self.request().tasks().hints) {
-            Exit::Different
-        } else {
-            Exit::Done
-        }
     }
 }

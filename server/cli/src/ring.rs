@@ -11,7 +11,10 @@ mod transfers;
 
 use clap::Subcommand;
 
-use super::exit::{CommandError, Exit};
+use super::{
+    arguments::Cluster,
+    exit::{CommandError, Exit},
+};
 
 pub(super) use commit::commit_and_wait;
 pub(super) use show::current_table;
@@ -23,31 +26,47 @@ const CLUSTER_IMAGINED: &str = "plan";
 
 #[derive(Debug, Subcommand)]
 pub enum Ring {
-    Show(show::Show),
+    /// Show the ring's nodes and their shares of the data.
+    #[command(after_help = "Examples:\n  quorate ring show\n  quorate ring show --output json")]
+    Show(Cluster),
     Owners(show::Owners),
     Stage(stage::Stage),
     Plan(plan::PlanCommand),
     Commit(commit::CommitCommand),
-    Clear(commit::Clear),
+    /// Discard all staged changes.
+    #[command(after_help = "To remove a single change, use `quorate ring stage undo`.
+
+Examples:
+  quorate ring clear")]
+    Clear(Cluster),
     Abort(commit::Abort),
     ForceRemove(force_remove::ForceRemove),
     Transfers(transfers::TransfersCommand),
-    History(commit::History),
+    /// List committed ring changes, oldest first.
+    #[command(
+        after_help = "Each node records the layouts it has received since it became a member, and when it received \
+        them.
+
+Examples:
+  quorate ring history
+  quorate ring history --output json"
+    )]
+    History(Cluster),
 }
 
 impl Ring {
     pub fn run(self) -> Result<Exit, CommandError> {
         match self {
-            Self::Show(command) => command.run(),
+            Self::Show(cluster) => show::run(&cluster),
             Self::Owners(command) => command.run(),
             Self::Stage(command) => command.run(),
             Self::Plan(command) => command.run(),
             Self::Commit(command) => command.run(),
-            Self::Clear(command) => command.run(),
+            Self::Clear(cluster) => commit::clear_staged(&cluster),
             Self::Abort(command) => command.run(),
             Self::ForceRemove(command) => command.run(),
             Self::Transfers(command) => command.run(),
-            Self::History(command) => command.run(),
+            Self::History(cluster) => commit::show_history(&cluster),
         }
     }
 }

@@ -38,10 +38,7 @@ pub struct Settings {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List the settings with their values and defaults.
-    List {
-        #[command(flatten)]
-        cluster: Cluster,
-    },
+    List(Cluster),
     /// Change a setting.
     Set {
         /// The setting: reap.after, reap.lock_out_after, repair.max_rate or ring.fallbacks.
@@ -74,7 +71,7 @@ impl Settings {
     pub fn run(self) -> Result<Exit, CommandError> {
         let (cluster, action) = match self.action {
             None => (self.cluster, SettingsAction::List),
-            Some(Action::List { cluster }) => (cluster, SettingsAction::List),
+            Some(Action::List(cluster)) => (cluster, SettingsAction::List),
             Some(Action::Set { name, value, force, cluster }) => {
                 let invalid = |why| CommandError::usage(format!("invalid value '{value}': {why}"));
                 (cluster, parse_change(name, &value, force).map_err(invalid)?)

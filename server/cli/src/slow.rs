@@ -11,7 +11,7 @@ use super::{
     client,
     encoding::{cell, key_cell},
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
 /// List recent slow requests, with their clients and where the time went.
@@ -54,10 +54,7 @@ impl Slow {
         for (name, _) in report.nodes.answers.iter().filter(|(_, node)| node.threshold_ms == 0) {
             eprintln!("{name} records no slow requests, because its log.slow_ms is 0");
         }
-        match self.cluster.output {
-            Output::Json => output::print_json(&report.as_json())?,
-            Output::Table => print_table(&report)?,
-        }
+        self.cluster.output.show(&report.as_json(), || print_table(&report))?;
         Ok(if report.nodes.failures.is_empty() { Exit::Done } else { Exit::Different })
     }
 }

@@ -93,10 +93,7 @@ impl Status {
     /// No node answers, which is all that a monitor needs to know.
     fn report_unreachable(&self, why: &CommandError) -> Result<Exit, CommandError> {
         let health = Health::unreachable(&why.message);
-        match self.cluster.output {
-            Output::Json => output::print_json(&health.as_json())?,
-            Output::Table => output::print_line(&health)?,
-        }
+        self.cluster.output.show(&health.as_json(), || output::print_line(&health))?;
         Ok(Exit::Outage)
     }
 

@@ -55,10 +55,7 @@ impl Top {
     async fn busiest(&self, connection: &ClusterConnection) -> Result<Exit, CommandError> {
         let report = hot_keys::busiest(connection, self.time, usize::from(self.count)).await?;
         report.failures.iter().for_each(|(name, error)| eprintln!("{name}: {error}"));
-        match self.cluster.output {
-            Output::Json => output::print_json(&report.as_json())?,
-            Output::Table => print_busiest(&report)?,
-        }
+        self.cluster.output.show(&report.as_json(), || print_busiest(&report))?;
         Ok(if report.failures.is_empty() { Exit::Done } else { Exit::Different })
     }
 

@@ -121,14 +121,6 @@ impl KeyInspection {
         }
         objections
     }
-
-    /// The digest of the record that all owners hold, if they agree.
-    pub fn digest(&self) -> Option<u128> {
-        match self.agreement() {
-            Agreement::Same(digest) => Some(digest),
-            Agreement::Nothing | Agreement::Unsure(..) | Agreement::Different(_) => None,
-        }
-    }
 }
 
 fn reap_blockers_of(name: &str, is_owner: bool, inspection: &Inspection, now: u64) -> Vec<String> {

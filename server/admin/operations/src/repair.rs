@@ -26,14 +26,9 @@ pub struct RepairReport {
     pub answers: Vec<NodeReply<RepairStatus>>,
 }
 
-/// Which repairs to start. If nothing is set, sync, hinted handoff and scrub all start.
-#[derive(Clone, Copy, Debug)]
-pub struct RepairRequest {
-    pub exchange: bool,
-    pub hints: bool,
-    pub scrub: bool,
-    /// Accept the loss of data that exists only in unreadable records.
-    pub accept_loss: bool,
+/// The repairs to start. If none is named, those are sync, hinted handoff and scrub.
+pub fn tasks(named: RepairRun) -> RepairRun {
+    if named == RepairRun::default() { RepairRun { exchange: true, hints: true, scrub: true, ..named } } else { named }
 }
 
 /// Resolves node names. With no names, returns all nodes that have not left.
@@ -61,41 +56,27 @@ impl RepairReport {
     pub fn as_json(&self) -> Value {
         self.answers.iter().map(|answer| node_as_json(&self.layout, answer)).collect()
     }
-}
-
-impl RepairRequest {
-    /// Returns the repairs that this request starts.
-    pub fn tasks(&self) -> RepairRun {
-        let all = !(self.exchange || self.hints || self.scrub || self.accept_loss);
-        RepairRun {
-            exchange: all || self.exchange,
-            hints: all || self.hints,
-            scrub: all || self.scrub,
-            accept_loss: self.accept_loss,
-        }
+    pub async fn start(connection: &ClusterConnection, nodes: &[NodeIndex], run: RepairRun) -> Self {
+        let answers = connection.ask(nodes, async |node| node.repair(run).await).await;
+        Self { layout: connection.layout(), answers }
     }
 
-    pub async fn start(&self, connection: &ClusterConnection, nodes: &[NodeIndex]) -> RepairReport {
-        let answers = connection.ask(nodes, async |node| node.repair(self.tasks()).await).await;
-        RepairReport { layout: connection.layout(), answers }
-    }
-
-    /// Updates `report` until no repair runs any more; false if the timeout is over first. `on_progress` is called from
+    /// Updates the report until no repair runs any more; false if the timeout is over first. `on_progress` is called from
     /// time to time with the repairs that still run.
     pub async fn wait(
-        &self,
+        &mut self,
         connection: &ClusterConnection,
-        report: &mut RepairReport,
+        run: RepairRun,
         timeout: Duration,
         on_progress: impl Fn(&[String]),
     ) -> bool {
-        let nodes: Vec<NodeIndex> = report.answers.iter().map(|reply| reply.index).collect();
+        let nodes: Vec<NodeIndex> = self.answers.iter().map(|reply| reply.index).collect();
         let mut quiet = 0;
         let polls = u32::try_from(timeout.as_millis() / POLL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
         for poll in 0..polls {
             sleep(POLL_INTERVAL).await;
-            *report = RepairReport::query(connection, &nodes).await;
-            let running = self.running(&report.answers);
+            *self = Self::query(connection, &nodes).await;
+            let running = self.running(run);
             // A node may look idle between two steps, and before it has begun.
             quiet = if running.is_empty() { quiet + 1 } else { 0 };
             if quiet == QUIET_POLLS {
@@ -109,13 +90,12 @@ impl RepairRequest {
     }
 
     /// The repairs that still run, as text. A rebuild belongs to the scrub that found the unreadable records.
-    fn running(&self, answers: &[NodeReply<RepairStatus>]) -> Vec<String> {
-        let wanted = self.tasks();
+    fn running(&self, wanted: RepairRun) -> Vec<String> {
         let is_wanted = |task: &RepairTask| match &*task.name {
             "exchange" => wanted.exchange,
             "hints" => wanted.hints,
             "scrub" => wanted.scrub,
-            "rebuild" => wanted.scrub || self.accept_loss,
+            "rebuild" => wanted.scrub || wanted.accept_loss,
             _ => false,
         };
         let of_node = |answer: &NodeReply<RepairStatus>| {
@@ -124,7 +104,7 @@ impl RepairRequest {
             let running = tasks.filter(|task| task.state == "running" && is_wanted(task));
             running.map(|task| format!("{name} {} {}/{}", task.name, task.done, task.total)).collect::<Vec<_>>()
         };
-        answers.iter().flat_map(of_node).collect()
+        self.answers.iter().flat_map(of_node).collect()
     }
 }
 

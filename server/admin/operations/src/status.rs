@@ -201,7 +201,7 @@ pub fn summary(report: &ClusterReport) -> Value {
     object["waiting"] = waiting.collect();
     object["replaced"] = json!(report.replaced);
     object["moving"] = staging.map(|staging| staging.moving).into();
-    object["progress"] = Progress::of(report).as_json();
+    object["progress"] = json!(Progress::of(report));
     let deviations = report.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
     object["clocks_off"] = deviations.collect();
     object["upgrade"] = upgrade::summary(&report.upgrade);

@@ -55,8 +55,16 @@ async fn ask_nodes(connection: &ClusterConnection) -> Vec<NodeStatus> {
     connection.status(&connection.present()).await
 }
 
-/// Finalizes the upgrade, and returns the cluster version before and after.
-pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion, ClusterVersion), AdminError> {
+/// The result of [`finalize`].
+#[derive(Debug, serde::Serialize)]
+pub struct Finalized {
+    pub cluster_version: u16,
+    /// False if there was nothing to finalize.
+    pub changed: bool,
+}
+
+/// Finalizes the upgrade, which raises the cluster version.
+pub async fn finalize(connection: &ClusterConnection) -> Result<Finalized, AdminError> {
     let nodes = ask_nodes(connection).await;
     let before = state(connection, &nodes);
     let supported = |node: &&NodeStatus| Some(program(node.answer.as_ref().ok()?)?.versions.supported);
@@ -64,7 +72,7 @@ pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion,
     let coordinator = nodes.iter().rev().max_by_key(supported).ok_or_else(no_node)?;
     coordinator.answer.as_ref().map_err(|error| AdminError::from(error.clone()))?;
     match connection.node_with_long_timeout(coordinator.index).finalize_upgrade().await {
-        Ok(version) => Ok((before.version(), version)),
+        Ok(version) => Ok(Finalized { cluster_version: version.0, changed: version > before.version() }),
         Err(error) if matches!(error.code(), "timeout" | "connection_lost") => {
             let message = format!(
                 "finalization was interrupted (node {}: {error}). No data was lost, but some nodes may no longer be \

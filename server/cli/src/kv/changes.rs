@@ -53,11 +53,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::block_on(self.print())
-    }
-
-    async fn print(self) -> Result<Exit, CommandError> {
+    pub(super) async fn run(self) -> Result<Exit, CommandError> {
         let connection = client::connect(&self.cluster).await?;
         let feed = connection.whole_bucket(&self.bucket).changes();
         let mut feed = feed.since(&self.since).existing(!self.from_now).segment(self.segment.unwrap_or_default());

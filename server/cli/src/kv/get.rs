@@ -186,11 +186,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::block_on(self.scan())
-    }
-
-    async fn scan(self) -> Result<Exit, CommandError> {
+    pub(super) async fn run(self) -> Result<Exit, CommandError> {
         let connection = client::connect(&self.cluster).await?;
         let (bucket, mut consistency) = (self.bucket.as_deref(), self.replicas.consistency());
         let is_sloppy = bucket.is_none_or(|name| connection.layout().bucket(name).level == Level::Available);

@@ -13,7 +13,7 @@ use crate::{
     client::{self, Held, Key, Version, clock_now},
     encoding::value_cell,
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
 /// Show each replica's versions of a key, any pending hints, and whether the owners agree.
@@ -46,10 +46,9 @@ impl Inspect {
             Ok((connection.layout(), connection.partition(Key::from(&address)), holdings))
         })?;
         let now = clock_now();
-        match self.cluster.output {
-            Output::Table => self.print(&layout, partition, &holdings, now)?,
-            Output::Json => output::print_json(&as_json(address.name(), &layout, partition, &holdings, now))?,
-        }
+        self.cluster.output.show(&as_json(address.name(), &layout, partition, &holdings, now), || {
+            self.print(&layout, partition, &holdings, now)
+        })?;
         Ok(exit(&holdings))
     }
 

@@ -62,11 +62,7 @@ pub struct Verify {
 }
 
 impl Verify {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::block_on(self.verify())
-    }
-
-    async fn verify(self) -> Result<Exit, CommandError> {
+    pub(super) async fn run(self) -> Result<Exit, CommandError> {
         self.bulk.check_outputs(Vec::new(), &self.files, &self.cluster)?;
         let mut live = self.files.open(self.bulk.wait_timeout)?;
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;

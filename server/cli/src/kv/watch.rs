@@ -63,11 +63,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::block_on(self.watch())
-    }
-
-    async fn watch(self) -> Result<Exit, CommandError> {
+    pub(super) async fn run(self) -> Result<Exit, CommandError> {
         let connection = client::connect(&self.cluster).await?;
         let watch = match self.group {
             Some(group) => {

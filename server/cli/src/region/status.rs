@@ -3,37 +3,19 @@
 use std::io;
 
 use admin::regions::{self, RegionStatus, RegionsReport};
-use clap::Args;
 use reports::names::subject;
 
 use crate::{
     arguments::Cluster,
     client,
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
-/// Show the regions, the replication lag between them, and any change in progress.
-#[derive(Debug, Args)]
-#[command(after_help = "LAG is the age of the oldest queued write. DIRTY counts the partitions with writes that \
-        missed the queue and must be synced. Every write acknowledged at quorum before LAST SYNC has arrived.
-
-The exit code is 0 if writes reach all regions, and 6 otherwise. The command can take 5 s when a region has just \
-        stopped responding.")]
-pub struct Status {
-    #[command(flatten)]
-    cluster: Cluster,
-}
-
-impl Status {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let report = query(&self.cluster)?;
-        match self.cluster.output {
-            Output::Json => output::print_json(&report)?,
-            Output::Table => print(&report)?,
-        }
-        Ok(if regions::interruption(&report).is_none() { Exit::Done } else { Exit::Unavailable })
-    }
+pub(super) fn run(cluster: &Cluster) -> Result<Exit, CommandError> {
+    let report = query(cluster)?;
+    cluster.output.show(&report, || print(&report))?;
+    Ok(if regions::interruption(&report).is_none() { Exit::Done } else { Exit::Unavailable })
 }
 
 pub(super) fn query(cluster: &Cluster) -> Result<RegionsReport, CommandError> {

@@ -61,17 +61,6 @@ pub struct CommitCommand {
     cluster: Cluster,
 }
 
-/// Discard all staged changes.
-#[derive(Debug, Args)]
-#[command(after_help = "To remove a single change, use `quorate ring stage undo`.
-
-Examples:
-  quorate ring clear")]
-pub struct Clear {
-    #[command(flatten)]
-    cluster: Cluster,
-}
-
 impl CommitCommand {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let commit = CommitRequest {
@@ -124,13 +113,11 @@ fn print(form: Output, decision: &CommitResult, waits: bool) -> Result<(), Comma
     Ok(())
 }
 
-impl Clear {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::with_connection(&self.cluster, async |connection| {
-            let StagingReport { staging, names } = clear(connection).await?;
-            staged_plan::print(self.cluster.output, &staging, &names)
-        })
-    }
+pub(super) fn clear_staged(cluster: &Cluster) -> Result<Exit, CommandError> {
+    client::with_connection(cluster, async |connection| {
+        let StagingReport { staging, names } = clear(connection).await?;
+        staged_plan::print(cluster.output, &staging, &names)
+    })
 }
 
 /// Stage a reversal of the latest change and show its plan. With --yes, also commit it.
@@ -190,28 +177,10 @@ impl Abort {
     }
 }
 
-/// List committed ring changes, oldest first.
-#[derive(Debug, Args)]
-#[command(after_help = "Each node records the layouts it has received since it became a member, and when it received \
-        them.
-
-Examples:
-  quorate ring history
-  quorate ring history --output json")]
-pub struct History {
-    #[command(flatten)]
-    cluster: Cluster,
-}
-
-impl History {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let entries = client::with_connection(&self.cluster, async |connection| Ok(history(connection).await?))?;
-        match self.cluster.output {
-            Output::Json => output::print_json(&json!(entries))?,
-            Output::Table => entries.iter().try_for_each(print_entry)?,
-        }
-        Ok(Exit::Done)
-    }
+pub(super) fn show_history(cluster: &Cluster) -> Result<Exit, CommandError> {
+    let entries = client::with_connection(cluster, async |connection| Ok(history(connection).await?))?;
+    cluster.output.show(&json!(entries), || entries.iter().try_for_each(print_entry))?;
+    Ok(Exit::Done)
 }
 
 fn print_entry(entry: &HistoryEntry) -> Result<(), CommandError> {

@@ -11,7 +11,6 @@ use crate::{
     arguments::{self, Cluster},
     client,
     exit::{CommandError, Exit},
-    output::{self, Output},
 };
 
 /// Remove permanently lost nodes without a handover, in one step. Writes stored only on them are lost.
@@ -64,10 +63,8 @@ impl ForceRemove {
             let commit = client::CommitRequest { without_acceptors: self.without_acceptors, ..commit };
             return client::block_on(commit_and_wait(&self.cluster, commit, timeout));
         }
-        match self.cluster.output {
-            Output::Json => output::print_json(&json!({"epoch": epoch, "conflict": false, "changes": []}))?,
-            Output::Table => output::print_line("already removed; nothing was done")?,
-        }
-        Ok(Exit::Done)
+        self.cluster
+            .output
+            .print(&json!({"epoch": epoch, "conflict": false, "changes": []}), "already removed; nothing was done")
     }
 }

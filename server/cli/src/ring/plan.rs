@@ -32,7 +32,7 @@ use crate::{
     arguments::Cluster,
     client::{self, LoadRange},
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    output::{self, Rows},
 };
 
 const REPLICAS_DEFAULT: u8 = 3;
@@ -120,10 +120,7 @@ impl PlanCommand {
         }
         let (base, layout) = self.base()?;
         let (plan, old) = simulate(base, layout, &self.changes.to_changes(), self.replicas, self.partition_bits)?;
-        match self.cluster.output {
-            Output::Table => print(&plan, old.as_ref())?,
-            Output::Json => output::print_json(&as_json(&plan, old.as_ref()))?,
-        }
+        self.cluster.output.show(&as_json(&plan, old.as_ref()), || print(&plan, old.as_ref()))?;
         Ok(Exit::Done)
     }
 

@@ -20,51 +20,41 @@ use crate::{
     output::{self, Output, Rows},
 };
 
-/// Show the ring's nodes and their shares of the data.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  quorate ring show\n  quorate ring show --output json")]
-pub struct Show {
-    #[command(flatten)]
-    cluster: Cluster,
-}
-
-impl Show {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let (layout, rows) = client::with_connection(&self.cluster, async |connection| {
-            let layout = admin::ring::show::query(connection).await;
-            let rows = (self.cluster.output == Output::Table).then(|| table(&layout, &connection.with_successors()));
-            Ok((layout, rows))
-        })?;
-        match rows {
-            Some(rows) => {
-                rows.print()?;
+pub(super) fn run(cluster: &Cluster) -> Result<Exit, CommandError> {
+    let (layout, rows) = client::with_connection(cluster, async |connection| {
+        let layout = admin::ring::show::query(connection).await;
+        let rows = (cluster.output == Output::Table).then(|| table(&layout, &connection.with_successors()));
+        Ok((layout, rows))
+    })?;
+    match rows {
+        Some(rows) => {
+            rows.print()?;
+            output::say!(
+                "\nepoch {}, {} partitions, {} owners each; acceptors for ring changes: {}",
+                layout.epoch,
+                output::grouped(layout.partitions()),
+                layout.replicas.min(active(&layout)),
+                acceptors(&layout),
+            )?;
+            if layout.replicas > active(&layout) {
                 output::say!(
-                    "\nepoch {}, {} partitions, {} owners each; acceptors for ring changes: {}",
-                    layout.epoch,
-                    output::grouped(layout.partitions()),
-                    layout.replicas.min(active(&layout)),
-                    acceptors(&layout),
-                )?;
-                if layout.replicas > active(&layout) {
-                    output::say!(
-                        "warning: each key should have {} owners, but the ring has fewer nodes; add one with quorate \
+                    "warning: each key should have {} owners, but the ring has fewer nodes; add one with quorate \
                          serve --join",
-                        layout.replicas
-                    )?;
-                }
-                let changed = unstable_partitions(&layout);
-                if changed > 0 {
-                    output::say!(
-                        "{} partitions changed owners in this epoch; quorate ring transfers shows whether they are \
-                         still moving",
-                        output::grouped(changed)
-                    )?;
-                }
+                    layout.replicas
+                )?;
             }
-            None => output::print_json(&as_json(&layout))?,
+            let changed = unstable_partitions(&layout);
+            if changed > 0 {
+                output::say!(
+                    "{} partitions changed owners in this epoch; quorate ring transfers shows whether they are \
+                         still moving",
+                    output::grouped(changed)
+                )?;
+            }
         }
-        Ok(Exit::Done)
+        None => output::print_json(&as_json(&layout))?,
     }
+    Ok(Exit::Done)
 }
 
 /// The displayed state of a leaving node that another node replaces. The layout and JSON call it `leaving`.

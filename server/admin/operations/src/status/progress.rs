@@ -3,24 +3,25 @@
 use std::fmt;
 
 use dynamo::maintenance::{RepairProgress, Throughput};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::ClusterReport;
 use crate::format;
 
 /// An estimate for each kind of work. A field is `None` unless that kind of work is making progress.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 pub struct Progress {
     pub sync: Option<Estimate>,
     pub hints: Option<Estimate>,
     pub moves: Option<Estimate>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Estimate {
     records_per_second: u64,
     bytes_per_second: u64,
     remaining_seconds: u64,
+    #[serde(rename = "throttled")]
     is_throttled: bool,
 }
 
@@ -29,11 +30,6 @@ impl Progress {
         let answers = report.nodes.iter().filter_map(|node| node.answer.as_ref().ok());
         let nodes: Vec<_> = answers.map(|answer| reports::progress::from_counters(&answer.counters)).collect();
         Self::combine(&nodes, report.layout.replicas)
-    }
-
-    pub fn as_json(&self) -> Value {
-        let [sync, hints, moves] = [self.sync, self.hints, self.moves].map(|estimate| estimate.map(Estimate::as_json));
-        json!({"sync": sync, "hints": hints, "moves": moves})
     }
 
     fn combine(nodes: &[RepairProgress], replicas: u8) -> Self {
@@ -64,15 +60,6 @@ impl Estimate {
             }
         }
         (sum.records_per_second > 0).then_some(sum)
-    }
-
-    fn as_json(self) -> Value {
-        json!({
-            "records_per_second": self.records_per_second,
-            "bytes_per_second": self.bytes_per_second,
-            "remaining_seconds": self.remaining_seconds,
-            "throttled": self.is_throttled,
-        })
     }
 }
 
