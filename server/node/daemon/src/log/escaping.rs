@@ -61,7 +61,8 @@ impl<W: Write> Write for EscapingWriter<W> {
 fn cut_strings(value: &mut Value, bytes_max: usize) {
     match value {
         Value::String(text) if text.len() > bytes_max => {
-            text.replace_range(text.floor_char_boundary(bytes_max).., "…");
+            let end = (0..=bytes_max).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+            text.replace_range(end.., "…");
         }
         Value::Array(items) => items.iter_mut().for_each(|item| cut_strings(item, bytes_max)),
         Value::Object(fields) => fields.values_mut().for_each(|field| cut_strings(field, bytes_max)),
