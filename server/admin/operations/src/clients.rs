@@ -35,13 +35,7 @@ pub struct ClientSummary {
     pub rates: Option<(f64, f64)>,
 }
 
-/// Lists the clients of all nodes, and ends the connections that the request names.
-pub async fn query(connection: &ClusterConnection, request: &ClientsRequest) -> Vec<NodeReply<Vec<ConnectedClient>>> {
-    connection.refresh_overview().await;
-    connection.ask(&connection.present(), async |node| node.clients(request.clone()).await).await
-}
-
-/// Like `query`, but also returns the clients' request rates.
+/// Lists the clients of all nodes with their request rates, and ends the connections that the request names.
 pub async fn query_with_rates(connection: &ClusterConnection, request: &ClientsRequest) -> Vec<NodeReply<NodeClients>> {
     connection.refresh_overview().await;
     let ask = async |node: Node| {

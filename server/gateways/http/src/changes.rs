@@ -150,7 +150,9 @@ fn lines(watching: WatchState) -> impl Stream<Item = String> + Send {
 
 #[cfg(test)]
 mod tests {
-    use super::{TOKEN_BYTES_MAX, Uri, Version, check_token_size};
+    use axum::http::Uri;
+
+    use super::{TOKEN_BYTES_MAX, Version, check_token_size};
 
     #[test]
     fn a_feed_token_fits_in_a_request_or_is_refused_with_advice() {

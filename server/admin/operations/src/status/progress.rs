@@ -91,7 +91,7 @@ mod tests {
         let nodes = [node(1_000, 40_000), node(3_000, 40_000), reports::progress::from_counters(&[])];
         let progress = Progress::combine(&nodes, 3);
         assert_eq!(progress.moves.unwrap().to_string(), "4,000 records/s (2.0 MiB/s, throttled), about 40s left");
-        assert_eq!(progress.as_json()["moves"]["remaining_seconds"], 40);
+        assert_eq!(serde_json::json!(progress)["moves"]["remaining_seconds"], 40);
         assert!(progress.hints.is_none());
     }
 
