@@ -51,13 +51,13 @@ pub use changes::{
 pub use failure::{decode_failure, decode_optional_failure, encode_failure, error_code};
 pub use feed::{decode_feed_page, decode_feed_request, encode_feed_page, encode_feed_request};
 pub use header::{ReplyHeader, RequestHeader};
-pub use hello::{HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role, decode_positions, encode_positions};
+pub use hello::{HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role, decode_positions};
 pub use json::{JsonMethod, decode_json_request};
 pub use layout::{
     LAYOUT_PIECE_BYTES, LayoutPiece, LayoutRequest, STAGED_BYTES_MAX, StageReply, decode_stage, encode_stage,
 };
 pub use list::{decode_list_query, decode_owner_list, encode_list_query, encode_owner_list};
-pub use mapping::{LIST_MAX, Mapped, read_reply, read_request, write_reply, write_request};
+pub use mapping::{LIST_MAX, Mapped, read_call, read_reply, read_request, write_call, write_reply, write_request};
 pub use moves::{
     MOVE_BYTES_MAX, MOVE_QUESTIONS_MAX, decode_move_answers, decode_move_questions, encode_move_answers,
     encode_move_questions, move_answer_bytes,
@@ -69,7 +69,6 @@ pub use operation::{
 pub use peer::{
     decode_peer_operations, decode_peer_results, encode_peer_operations, encode_peer_results, peer_operation_bytes,
 };
-pub use reap::{decode_audit_reply, decode_audit_request, encode_audit_reply, encode_audit_request};
 pub use records::{
     ExportPage, ExportRequest, ExportedRecord, ImportRequest, RECORDS_MAX, RecordId, decode_store_keys,
     encode_store_keys,

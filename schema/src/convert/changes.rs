@@ -51,54 +51,13 @@ pub struct ChangesRequest {
 /// The writes that a node has stored since a position in its log: a [`Page`] plus the other fields of the reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesPage {
-    pub header: ReplyHeader,
-    pub log: u64,
-    /// The page begins after this log position.
-    pub from: u64,
-    /// Where the next page begins.
-    pub next: u64,
-    /// The position of the newest write of any key.
-    pub last: u64,
+    /// Its epoch is sent in the header of the reply.
+    pub page: Page,
     /// The time since which the log is complete.
     pub since_ms: u64,
-    /// The node's clock.
-    pub now_ms: u64,
-    pub writes_begun: u64,
-    pub writes_ended: u64,
-    pub has_view_fence: bool,
     /// A layout epoch in which the node's partitions in the requested hash range (`segment`) have finished moving, or
     /// 0.
     pub rebalanced_epoch: u64,
-    pub departed: Vec<NodeIndex>,
-    pub has_primary_moved: bool,
-    pub replicated_since: u64,
-    pub announcement: Announcement,
-    pub changes: Vec<StoredChange>,
-    pub notices: Vec<Notice>,
-    pub highest_clock: u64,
-}
-
-impl From<ChangesPage> for Page {
-    fn from(page: ChangesPage) -> Self {
-        Self {
-            epoch: page.header.epoch,
-            log: page.log,
-            from: page.from,
-            next: page.next,
-            last: page.last,
-            now_ms: page.now_ms,
-            writes_begun: page.writes_begun,
-            writes_ended: page.writes_ended,
-            has_view_fence: page.has_view_fence,
-            departed: page.departed,
-            has_primary_moved: page.has_primary_moved,
-            replicated_since: page.replicated_since,
-            announcement: page.announcement,
-            changes: page.changes,
-            notices: page.notices,
-            highest_clock: page.highest_clock,
-        }
-    }
 }
 
 impl ChangesRequest {
@@ -137,7 +96,7 @@ impl ChangesRequest {
 
 /// Writes a page, or the error if there is none; the header is written separately.
 pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Result<ChangesPage, Failure>) {
-    let page = match page {
+    let ChangesPage { page, since_ms, rebalanced_epoch } = match page {
         Ok(page) => page,
         Err(failure) => return encode_failure(wire.init_error(), failure),
     };
@@ -145,12 +104,12 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_from(page.from);
     wire.set_next(page.next);
     wire.set_last(page.last);
-    wire.set_since_ms(page.since_ms);
+    wire.set_since_ms(*since_ms);
     wire.set_now_ms(page.now_ms);
     wire.set_writes_begun(page.writes_begun);
     wire.set_writes_ended(page.writes_ended);
     wire.set_is_fenced(page.has_view_fence);
-    wire.set_rebalanced_epoch(page.rebalanced_epoch);
+    wire.set_rebalanced_epoch(*rebalanced_epoch);
     wire.set_has_primary_moved(page.has_primary_moved);
     wire.set_replicated_since(page.replicated_since);
     wire.set_highest_clock(page.highest_clock);
@@ -235,18 +194,16 @@ pub fn decode_changes_page(
             position: entry.get_position(),
         })
     };
-    Ok(ChangesPage {
-        header: ReplyHeader::decode(wire.get_header()),
+    let page = Page {
+        epoch: ReplyHeader::decode(wire.get_header()).epoch,
         log: wire.get_log(),
         from: wire.get_from(),
         next: wire.get_next(),
         last: wire.get_last(),
-        since_ms: wire.get_since_ms(),
         now_ms: wire.get_now_ms(),
         writes_begun: wire.get_writes_begun(),
         writes_ended: wire.get_writes_ended(),
         has_view_fence: wire.get_is_fenced(),
-        rebalanced_epoch: wire.get_rebalanced_epoch(),
         departed: wire.get_departed().into_iter().flatten().take(NODES_MAX).map(NodeIndex).collect(),
         has_primary_moved: wire.get_has_primary_moved(),
         replicated_since: wire.get_replicated_since(),
@@ -254,5 +211,6 @@ pub fn decode_changes_page(
         highest_clock: wire.get_highest_clock(),
         notices: notices.iter().take(CHANGES_MAX).map(notice).collect::<Result<_, Failure>>()?,
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
-    })
+    };
+    Ok(ChangesPage { page, since_ms: wire.get_since_ms(), rebalanced_epoch: wire.get_rebalanced_epoch() })
 }

@@ -5,9 +5,11 @@ use bytes::Bytes;
 use dynamo::{ident::NodeId, operation::Failure, upgrade::NodeVersions};
 
 use super::{
-    ReplyHeader, bounded_data, check_limit, decode_optional_failure, decode_u128, encode_failure, invalid,
-    lenient_text, list_length, malformed,
-    upgrade::{decode_versions, encode_versions},
+    ReplyHeader, check_limit, invalid, malformed,
+    mapping::{
+        AtMost, Displayed, Mapped, Nullable, OrDefault, Source, Target, map_fields, map_values, read_reply,
+        read_request, write_reply, write_request,
+    },
 };
 use crate::node_capnp as wire;
 
@@ -15,7 +17,7 @@ use crate::node_capnp as wire;
 const CREDENTIALS_BYTES_MAX: usize = 4096;
 
 /// Maximum number of store positions (write counts) that a node reports: one for each of its at most 16 shards.
-const POSITIONS_MAX: u32 = 16;
+const POSITIONS_MAX: usize = 16;
 
 /// What kind of client the caller is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,142 +108,77 @@ pub struct HelloReply {
     pub versions: Option<NodeVersions>,
 }
 
+map_values! { Role: |source| read_role(source.enumerant()), |role| wire_role(*role); }
+map_fields! {
+    HelloRequest: protocol_min, protocol_max, client = Displayed("client"), role,
+    credentials = AtMost("credentials", CREDENTIALS_BYTES_MAX),
+    peer = Nullable("peer"),
+}
+map_fields! {
+    PeerIntroduction: cluster = "peer.cluster", node = "peer.node", directory = "peer.directory", epoch,
+    layout_hash = "peer.layoutHash",
+    process = OrDefault("process"),
+    expected = Displayed("expected"),
+    address = Displayed("address"),
+    versions = Nullable("versions"),
+    positions = AtMost("positions", POSITIONS_MAX),
+}
+map_fields! { NodeLimits: key_bytes_max, value_bytes_max, batch_operations_max, batch_bytes_max, calls_in_flight_max }
+map_fields! {
+    HelloReply: header, protocol, server, cluster, node, name, directory, limits,
+    process = OrDefault("process"),
+    positions = AtMost("positions", POSITIONS_MAX),
+    versions = Nullable("versions"),
+}
+
 impl HelloRequest {
-    pub fn encode(&self, mut wire: wire::hello_request::Builder<'_>) {
-        wire.set_protocol_min(self.protocol_min);
-        wire.set_protocol_max(self.protocol_max);
-        wire.set_client(&self.client);
-        wire.set_role(match self.role {
-            Role::Client => wire::Role::Client,
-            Role::Peer => wire::Role::Peer,
-            Role::PeerBulk => wire::Role::PeerBulk,
-            Role::Region => wire::Role::Region,
-        });
-        wire.set_credentials(&self.credentials);
-        if let Some(peer) = &self.peer {
-            let mut introduction = wire.init_peer();
-            introduction.set_cluster(&peer.cluster.to_be_bytes());
-            introduction.set_node(&peer.node.0.to_be_bytes());
-            introduction.set_directory(&peer.directory.to_be_bytes());
-            introduction.set_epoch(peer.epoch);
-            introduction.set_layout_hash(&peer.layout_hash);
-            introduction.set_process(&peer.process.to_be_bytes());
-            introduction.set_expected(&peer.expected);
-            introduction.set_address(&peer.address);
-            if let Some(versions) = peer.versions {
-                encode_versions(introduction.reborrow().init_versions(), versions);
-            }
-            encode_positions(introduction.init_positions(list_length(peer.positions.len())), &peer.positions);
-        }
+    pub fn encode(&self, wire: wire::hello_request::Builder<'_>) {
+        write_request(self, wire);
     }
 
     pub fn decode(wire: wire::hello_request::Reader<'_>) -> Result<Self, Failure> {
-        let role = match wire.get_role() {
-            Ok(wire::Role::Client) => Role::Client,
-            Ok(wire::Role::Peer) => Role::Peer,
-            Ok(wire::Role::PeerBulk) => Role::PeerBulk,
-            Ok(wire::Role::Region) => Role::Region,
-            Err(unknown) => return Err(invalid("role", format_args!("{} is unknown to this node", unknown.0))),
-        };
-        let peer = match wire.has_peer() {
-            true => Some(introduction(wire.get_peer().map_err(|error| malformed("peer", error))?)?),
-            false => None,
-        };
-        Ok(Self {
-            protocol_min: wire.get_protocol_min(),
-            protocol_max: wire.get_protocol_max(),
-            client: lenient_text(wire.get_client()),
-            role,
-            credentials: bounded_data("credentials", wire.get_credentials(), CREDENTIALS_BYTES_MAX)?,
-            peer,
-        })
+        read_request(wire)
     }
 }
 
 impl HelloReply {
-    pub fn encode(&self, mut wire: wire::hello_reply::Builder<'_>) {
-        self.header.encode(wire.reborrow().init_header());
-        wire.set_protocol(self.protocol);
-        wire.set_server(&self.server);
-        wire.set_cluster(&self.cluster.to_be_bytes());
-        wire.set_node(&self.node.0.to_be_bytes());
-        wire.set_name(&self.name);
-        wire.set_directory(&self.directory.to_be_bytes());
-        wire.set_process(&self.process.to_be_bytes());
-        encode_positions(wire.reborrow().init_positions(list_length(self.positions.len())), &self.positions);
-        if let Some(versions) = self.versions {
-            encode_versions(wire.reborrow().init_versions(), versions);
-        }
-        let mut limits = wire.init_limits();
-        limits.set_key_bytes_max(self.limits.key_bytes_max);
-        limits.set_value_bytes_max(self.limits.value_bytes_max);
-        limits.set_batch_operations_max(self.limits.batch_operations_max);
-        limits.set_batch_bytes_max(self.limits.batch_bytes_max);
-        limits.set_calls_in_flight_max(self.limits.calls_in_flight_max);
+    pub fn encode(&self, wire: wire::hello_reply::Builder<'_>) {
+        write_request(self, wire);
     }
 
     /// Writes an error instead of a reply.
-    pub fn encode_refusal(header: &ReplyHeader, failure: &Failure, mut wire: wire::hello_reply::Builder<'_>) {
-        header.encode(wire.reborrow().init_header());
-        encode_failure(wire.init_error(), failure);
+    pub fn encode_refusal(header: &ReplyHeader, failure: &Failure, wire: wire::hello_reply::Builder<'_>) {
+        write_reply::<Self>(&Err(failure.clone()), header, wire);
     }
 
     /// Reads a reply without its capabilities; fails with the error that it contains.
     pub fn decode(wire: wire::hello_reply::Reader<'_>) -> Result<Self, Failure> {
-        decode_optional_failure(wire.has_error(), wire.get_error())?;
-        let limits = wire.get_limits().map_err(|error| malformed("limits", error))?;
-        Ok(Self {
-            header: ReplyHeader::decode(wire.get_header()),
-            protocol: wire.get_protocol(),
-            server: lenient_text(wire.get_server()),
-            cluster: decode_u128("cluster", wire.get_cluster())?,
-            node: NodeId(decode_u128("node", wire.get_node())?),
-            name: lenient_text(wire.get_name()),
-            limits: NodeLimits {
-                key_bytes_max: limits.get_key_bytes_max(),
-                value_bytes_max: limits.get_value_bytes_max(),
-                batch_operations_max: limits.get_batch_operations_max(),
-                batch_bytes_max: limits.get_batch_bytes_max(),
-                calls_in_flight_max: limits.get_calls_in_flight_max(),
-            },
-            directory: decode_u128("directory", wire.get_directory())?,
-            positions: decode_positions(wire.get_positions())?,
-            process: process(wire.has_process(), wire.get_process())?,
-            versions: wire.has_versions().then(|| decode_versions(wire.get_versions())).transpose()?,
-        })
+        read_reply(wire)
     }
 }
 
-/// Older nodes do not send this field.
-fn process(is_present_field: bool, data: capnp::Result<&[u8]>) -> Result<u128, Failure> {
-    if is_present_field { decode_u128("process", data) } else { Ok(0) }
+fn wire_role(role: Role) -> wire::Role {
+    match role {
+        Role::Client => wire::Role::Client,
+        Role::Peer => wire::Role::Peer,
+        Role::PeerBulk => wire::Role::PeerBulk,
+        Role::Region => wire::Role::Region,
+    }
 }
 
-fn introduction(wire: wire::peer_introduction::Reader<'_>) -> Result<PeerIntroduction, Failure> {
-    Ok(PeerIntroduction {
-        cluster: decode_u128("peer.cluster", wire.get_cluster())?,
-        node: NodeId(decode_u128("peer.node", wire.get_node())?),
-        directory: decode_u128("peer.directory", wire.get_directory())?,
-        epoch: wire.get_epoch(),
-        layout_hash: super::decode_fixed("peer.layoutHash", wire.get_layout_hash())?,
-        positions: decode_positions(wire.get_positions())?,
-        process: process(wire.has_process(), wire.get_process())?,
-        expected: lenient_text(wire.get_expected()),
-        address: lenient_text(wire.get_address()),
-        versions: wire.has_versions().then(|| decode_versions(wire.get_versions())).transpose()?,
-    })
-}
-
-/// Writes positions into a list of the same length.
-pub fn encode_positions(mut list: capnp::primitive_list::Builder<'_, u64>, positions: &[u64]) {
-    for (at, position) in (0..list.len()).zip(positions) {
-        list.set(at, *position);
+fn read_role(number: u16) -> Result<Role, Failure> {
+    match number.try_into() {
+        Ok(wire::Role::Client) => Ok(Role::Client),
+        Ok(wire::Role::Peer) => Ok(Role::Peer),
+        Ok(wire::Role::PeerBulk) => Ok(Role::PeerBulk),
+        Ok(wire::Role::Region) => Ok(Role::Region),
+        Err(_) => Err(invalid("role", format_args!("{number} is unknown to this node"))),
     }
 }
 
 /// Reads positions.
 pub fn decode_positions(list: capnp::Result<capnp::primitive_list::Reader<'_, u64>>) -> Result<Vec<u64>, Failure> {
     let list = list.map_err(|error| malformed("positions", error))?;
-    check_limit("positions", POSITIONS_MAX as usize, list.len() as usize, "entries")?;
+    check_limit("positions", POSITIONS_MAX, list.len() as usize, "entries")?;
     Ok(list.iter().collect())
 }

@@ -3,6 +3,7 @@
 //! exchange of staged (uncommitted) ring changes, which each node merges with its own.
 
 use bytes::Bytes;
+use capnp::dynamic_value::Reader;
 use dynamo::{
     departures::{DEPARTURES_BYTES_MAX, Departures},
     operation::Failure,
@@ -10,9 +11,8 @@ use dynamo::{
 };
 
 use super::{
-    BATCH_BYTES_MAX, ReplyHeader, RequestHeader, bounded_data, check_limit, decode_fixed, decode_optional_failure,
-    encode_failure, invalid, list_length, malformed,
-    mapping::{AtMost, map_fields},
+    BATCH_BYTES_MAX, RequestHeader, bounded_data, check_limit, invalid, list_length, malformed,
+    mapping::{AtMost, Inline, Mapped, Nullable, Source, Target, map_fields, map_values, map_with},
 };
 use crate::peer_capnp as wire;
 
@@ -71,24 +71,7 @@ pub struct StageReply {
     pub capacity_bytes: u64,
 }
 
-impl LayoutRequest {
-    pub fn encode(&self, header: &RequestHeader, mut wire: wire::layout_request::Builder<'_>) {
-        header.encode(wire.reborrow().init_header());
-        wire.set_epoch(self.epoch);
-        wire.set_offset(self.offset);
-        if let Some(parent_hash) = &self.parent_hash {
-            wire.set_parent_hash(parent_hash);
-        }
-    }
-
-    pub fn decode(wire: wire::layout_request::Reader<'_>) -> Result<(RequestHeader, Self), Failure> {
-        let header = RequestHeader::decode(wire.get_header())?;
-        let has_parent = wire.get_parent_hash().is_ok_and(|hash| !hash.is_empty());
-        let parent_hash = has_parent.then(|| decode_fixed("parentHash", wire.get_parent_hash())).transpose()?;
-        Ok((header, Self { epoch: wire.get_epoch(), offset: wire.get_offset(), parent_hash }))
-    }
-}
-
+map_fields! { LayoutRequest: epoch, offset, parent_hash = Nullable("parentHash") }
 map_fields! { LayoutPiece: epoch, newest, total, is_delta, bytes = AtMost("bytes", LAYOUT_PIECE_BYTES) }
 
 impl LayoutPiece {
@@ -100,43 +83,15 @@ impl LayoutPiece {
     }
 }
 
-impl StageReply {
-    pub fn encode(
-        result: &Result<Self, Failure>,
-        header: &ReplyHeader,
-        mut wire: wire::staged_changes_reply::Builder<'_>,
-    ) {
-        header.encode(wire.reborrow().init_header());
-        match result {
-            Ok(reply) => {
-                wire.set_changes(&reply.changes);
-                encode_rebalance_report(&reply.rebalance_report, wire.reborrow());
-                wire.set_unsettled(reply.unstable);
-                wire.set_records(reply.records);
-                wire.set_bytes(reply.bytes);
-                wire.set_departures(&reply.departures.encode());
-                wire.set_wall_ms(reply.wall_ms);
-                wire.set_used_bytes(reply.used_bytes);
-                wire.set_capacity_bytes(reply.capacity_bytes);
-            }
-            Err(failure) => encode_failure(wire.init_error(), failure),
-        }
-    }
-
-    pub fn decode(wire: wire::staged_changes_reply::Reader<'_>) -> Result<Self, Failure> {
-        decode_optional_failure(wire.has_error(), wire.get_error())?;
-        Ok(Self {
-            changes: bounded_data("changes", wire.get_changes(), STAGED_BYTES_MAX)?,
-            rebalance_report: decode_rebalance_report(wire)?,
-            unstable: wire.get_unsettled(),
-            records: wire.get_records(),
-            bytes: wire.get_bytes(),
-            departures: decode_departures(wire.get_departures())?,
-            wall_ms: wire.get_wall_ms(),
-            used_bytes: wire.get_used_bytes(),
-            capacity_bytes: wire.get_capacity_bytes(),
-        })
-    }
+map_fields! {
+    StageReply: records, bytes, departures, wall_ms, used_bytes, capacity_bytes,
+    changes = AtMost("changes", STAGED_BYTES_MAX),
+    rebalance_report = Inline,
+    unstable = "unsettled",
+}
+map_with! { RebalanceReport: wire::staged_changes_reply::Owned, decode_rebalance_report, encode_rebalance_report }
+map_values! {
+    Departures: |source| Ok(Self::decode(&source.data(DEPARTURES_BYTES_MAX)?)), |known| Reader::Data(&known.encode());
 }
 
 fn encode_rebalance_report(report: &RebalanceReport, mut wire: wire::staged_changes_reply::Builder<'_>) {
@@ -182,9 +137,6 @@ pub fn decode_stage(
 ) -> Result<(RequestHeader, Bytes, Departures), Failure> {
     let header = RequestHeader::decode(wire.get_header())?;
     let changes = bounded_data("changes", wire.get_changes(), STAGED_BYTES_MAX)?;
-    Ok((header, changes, decode_departures(wire.get_departures())?))
-}
-
-fn decode_departures(wire: capnp::Result<&[u8]>) -> Result<Departures, Failure> {
-    Ok(Departures::decode(&bounded_data("departures", wire, DEPARTURES_BYTES_MAX)?))
+    let departures = bounded_data("departures", wire.get_departures(), DEPARTURES_BYTES_MAX)?;
+    Ok((header, changes, Departures::decode(&departures)))
 }

@@ -1,4 +1,4 @@
-//! Maps plain Rust structs to Cap'n Proto structs by field name, so that an administrative message needs no encoder
+//! Maps plain Rust structs to Cap'n Proto structs by field name, so that an infrequent message needs no encoder
 //! and no decoder of its own. The names are looked up in the schema at run time, which is too slow for the messages of
 //! reads and writes: those use the generated accessors.
 //!
@@ -14,10 +14,10 @@ use dynamo::{ident::NodeId, layout::NodeIndex, operation::Failure, upgrade::Clus
 use serde::{Serialize, Serializer};
 
 use super::{
-    ReplyHeader, bounded_data, check_limit, decode_failure, decode_fixed, encode_failure, lenient_text, list_length,
-    malformed, strict_text,
+    ReplyHeader, RequestHeader, bounded_data, check_limit, decode_failure, decode_fixed, encode_failure, lenient_text,
+    list_length, malformed, strict_text,
 };
-use crate::common_capnp::{error, reply_header};
+use crate::common_capnp::{error, reply_header, request_header};
 
 /// Maximum length of a list without a limit of its own. It is enough for an entry per node of the largest ring, and for
 /// several times the default of `admission.connections_max`.
@@ -59,6 +59,12 @@ pub fn read_request<'m, T: Mapped>(wire: impl Into<Reader<'m>>) -> Result<T, Fai
     read_body(Source { value: wire.into(), name: "request", limit: None, is_request: true })
 }
 
+/// Reads a request with its header.
+pub fn read_call<'m, T: Mapped>(wire: impl Into<Reader<'m>>) -> Result<(RequestHeader, T), Failure> {
+    let request = Source { value: wire.into(), name: "request", limit: None, is_request: true };
+    Ok((Place::take(&"header", request)?, read_body(request)?))
+}
+
 /// Reads a reply, or fails with the error that it contains.
 pub fn read_reply<'m, T: Mapped>(wire: impl Into<Reader<'m>>) -> Result<T, Failure> {
     let reply = Source { value: wire.into(), name: "reply", limit: None, is_request: false };
@@ -73,10 +79,17 @@ pub fn write_request<'m, T: Mapped>(request: &T, wire: impl Into<Builder<'m>>) {
     write_body(request, wire.into().downcast());
 }
 
+/// Writes a request with its header.
+pub fn write_call<'m, T: Mapped>(header: &RequestHeader, request: &T, wire: impl Into<Builder<'m>>) {
+    let mut wire: dynamic_struct::Builder<'_> = wire.into().downcast();
+    "header".put(header, &mut wire);
+    write_body(request, wire);
+}
+
 /// Writes the header, and the reply or the error.
 pub fn write_reply<'m, T: Mapped>(reply: &Result<T, Failure>, header: &ReplyHeader, wire: impl Into<Builder<'m>>) {
     let mut wire: dynamic_struct::Builder<'_> = wire.into().downcast();
-    header.encode(wire.reborrow().init_named("header").expect(MISMATCH).downcast_struct::<reply_header::Owned>());
+    "header".put(header, &mut wire);
     match reply {
         Ok(reply) => write_body(reply, wire),
         Err(failure) => {
@@ -108,11 +121,11 @@ fn name_of(field: schema::Field) -> &'static str {
     field.get_proto().get_name().ok().and_then(|name| name.to_str().ok()).expect(MISMATCH)
 }
 
-/// Finds a field by its name in the schema, or by that name in snake case.
+/// Finds a field by its name in the schema, or by that name in snake case. A path before the name is only for errors.
 fn find(schema: schema::StructSchema, name: &str) -> schema::Field {
     let mut camel_case = String::with_capacity(name.len());
     let mut is_word_start = false;
-    for letter in name.chars() {
+    for letter in name.rsplit_once('.').map_or(name, |(_, name)| name).chars() {
         if letter != '_' {
             camel_case.push(if is_word_start { letter.to_ascii_uppercase() } else { letter });
         }
@@ -129,6 +142,11 @@ impl<'m> Source<'m> {
     /// Whether a pointer field is not null.
     fn has(self, name: &str) -> bool {
         self.fields().has(find(self.fields().get_schema(), name)).expect(MISMATCH)
+    }
+
+    /// The bytes of a data field that has at most `bytes_max` of them.
+    pub(super) fn data(self, bytes_max: usize) -> Result<Bytes, Failure> {
+        bounded_data(self.name, Ok(self.value.downcast()), bytes_max)
     }
 
     pub(super) fn enumerant(self) -> u16 {
@@ -176,6 +194,15 @@ pub(super) struct AtMost(pub(super) &'static str, pub(super) usize);
 /// A pointer field that is null for `None`.
 pub(super) struct Nullable(pub(super) &'static str);
 
+/// A pointer field that has the default value if it is null.
+pub(super) struct OrDefault(pub(super) &'static str);
+
+/// Text that is only displayed, so that even a request is not refused for it.
+pub(super) struct Displayed(pub(super) &'static str);
+
+/// A struct whose fields are among those of the struct that contains it.
+pub(super) struct Inline;
+
 /// A field of another type, with the conversions from and to that type.
 pub(super) struct Converted<W, T>(pub(super) &'static str, pub(super) fn(W) -> T, pub(super) fn(&T) -> W);
 
@@ -208,6 +235,36 @@ impl<T: Mapped> Place<Option<T>> for Nullable {
         if let Some(value) = value {
             self.0.put(value, fields);
         }
+    }
+}
+
+impl<T: Mapped + Default> Place<T> for OrDefault {
+    fn take(&self, fields: Source<'_>) -> Result<T, Failure> {
+        Nullable(self.0).take(fields).map(Option::unwrap_or_default)
+    }
+
+    fn put(&self, value: &T, fields: &mut dynamic_struct::Builder<'_>) {
+        self.0.put(value, fields);
+    }
+}
+
+impl Place<String> for Displayed {
+    fn take(&self, fields: Source<'_>) -> Result<String, Failure> {
+        Ok(self.0.take(Source { is_request: false, ..fields }).unwrap_or_default())
+    }
+
+    fn put(&self, value: &String, fields: &mut dynamic_struct::Builder<'_>) {
+        self.0.put(value, fields);
+    }
+}
+
+impl<T: Mapped> Place<T> for Inline {
+    fn take(&self, fields: Source<'_>) -> Result<T, Failure> {
+        T::read(fields)
+    }
+
+    fn put(&self, value: &T, fields: &mut dynamic_struct::Builder<'_>) {
+        value.write(Target::Message(fields.reborrow()));
     }
 }
 
@@ -295,23 +352,23 @@ map_values! {
     f32: |source| Ok(Some(source.value.downcast::<Self>()).filter(|it| it.is_finite()).unwrap_or(0.0)), |value| *value;
     f64: |source| Ok(Some(source.value.downcast::<Self>()).filter(|it| it.is_finite()).unwrap_or(0.0)), |value| *value;
     String: |source| read_text(source), |text| Reader::Text(text.as_str().into());
-    Bytes: |source| read_data(source), |data| Reader::Data(data);
+    // Without a limit of its own, data is limited by the size of a frame.
+    Bytes: |source| source.data(source.limit.unwrap_or(usize::MAX)), |data| Reader::Data(data);
     [u8; 4]: |source| decode_fixed(source.name, Ok(source.value.downcast())), |data| Reader::Data(data);
     [u8; 16]: |source| decode_fixed(source.name, Ok(source.value.downcast())), |data| Reader::Data(data);
     [u8; 32]: |source| decode_fixed(source.name, Ok(source.value.downcast())), |data| Reader::Data(data);
-    NodeId: |source| Mapped::read(source).map(u128::from_be_bytes).map(Self), |id| Reader::Data(&id.0.to_be_bytes());
+    u128: |source| Mapped::read(source).map(Self::from_be_bytes), |number| Reader::Data(&number.to_be_bytes());
+    NodeId: |source| u128::read(source).map(Self), |id| Reader::Data(&id.0.to_be_bytes());
     NodeIndex: |source| u16::read(source).map(Self), |index| index.0;
     ClusterVersion: |source| u16::read(source).map(Self), |version| version.0;
 }
 
+map_with! { RequestHeader: request_header::Owned, |wire| Self::decode(Ok(wire)), Self::encode }
+map_with! { ReplyHeader: reply_header::Owned, |wire| Ok(Self::decode(Ok(wire))), Self::encode }
+
 fn read_text(source: Source<'_>) -> Result<String, Failure> {
     let text = Ok(source.value.downcast());
     if source.is_request { strict_text(source.name, text) } else { Ok(lenient_text(text)) }
-}
-
-/// Without a limit of its own, data is limited by the size of a frame.
-fn read_data(source: Source<'_>) -> Result<Bytes, Failure> {
-    bounded_data(source.name, Ok(source.value.downcast()), source.limit.unwrap_or(usize::MAX))
 }
 
 /// A message that has only a header and an error.

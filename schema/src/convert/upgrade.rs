@@ -1,14 +1,18 @@
 //! Encodes and decodes the messages of rolling upgrades: the versions that a node reports, the exchange of cluster
 //! settings, and finalization, which raises the cluster version.
 
+use capnp::dynamic_value::Reader;
 use dynamo::{
     operation::Failure,
     settings::Settings,
     upgrade::{ClusterVersion, FinalizeStep, NodeVersions},
 };
 
-use super::{ReplyHeader, RequestHeader, bounded_data, decode_optional_failure, encode_failure, invalid, malformed};
-use crate::{common_capnp::node_versions, node_capnp, peer_capnp as wire};
+use super::{
+    invalid, malformed,
+    mapping::{Converted, Mapped, Source, Target, map_fields, map_values, map_with},
+};
+use crate::{common_capnp::node_versions, node_capnp};
 
 /// Maximum size of the table of cluster settings. Every exchange sends the whole table.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
@@ -28,37 +32,13 @@ pub struct SettingsReply {
     pub versions: NodeVersions,
 }
 
-impl SettingsRequest {
-    pub fn encode(&self, header: &RequestHeader, mut wire: wire::settings_request::Builder<'_>) {
-        header.encode(wire.reborrow().init_header());
-        wire.set_table(&self.settings.encode());
-        wire.set_prepare(self.prepare.map_or(0, |version| version.0));
-    }
-
-    pub fn decode(wire: wire::settings_request::Reader<'_>) -> Result<(RequestHeader, Self), Failure> {
-        let prepare = Some(wire.get_prepare()).filter(|version| *version > 0).map(ClusterVersion);
-        Ok((RequestHeader::decode(wire.get_header())?, Self { settings: decode_settings(wire.get_table())?, prepare }))
-    }
+map_fields! {
+    SettingsRequest: settings = "table",
+    prepare = Converted("prepare", |sent: u16| (sent > 0).then_some(ClusterVersion(sent)), |it| it.map_or(0, |it| it.0)),
 }
-
-impl SettingsReply {
-    pub fn encode(result: &Result<Self, Failure>, header: &ReplyHeader, mut wire: wire::settings_reply::Builder<'_>) {
-        header.encode(wire.reborrow().init_header());
-        match result {
-            Ok(reply) => {
-                wire.set_table(&reply.settings.encode());
-                encode_versions(wire.init_versions(), reply.versions);
-            }
-            Err(failure) => encode_failure(wire.init_error(), failure),
-        }
-    }
-
-    pub fn decode(wire: wire::settings_reply::Reader<'_>) -> Result<(ReplyHeader, Self), Failure> {
-        decode_optional_failure(wire.has_error(), wire.get_error())?;
-        let (settings, versions) = (decode_settings(wire.get_table())?, decode_versions(wire.get_versions())?);
-        Ok((ReplyHeader::decode(wire.get_header()), Self { settings, versions }))
-    }
-}
+map_fields! { SettingsReply: settings = "table", versions }
+map_values! { Settings: |source| read_settings(source), |settings| Reader::Data(&settings.encode()); }
+map_with! { NodeVersions: node_versions::Owned, decode_versions, encode_versions }
 
 impl From<FinalizeStep> for node_capnp::FinalizeStep {
     fn from(step: FinalizeStep) -> Self {
@@ -80,14 +60,13 @@ impl From<node_capnp::FinalizeStep> for FinalizeStep {
     }
 }
 
-pub(super) fn encode_versions(mut wire: node_versions::Builder<'_>, versions: NodeVersions) {
+fn encode_versions(versions: &NodeVersions, mut wire: node_versions::Builder<'_>) {
     wire.set_supported(versions.supported.0);
     wire.set_prepared(versions.prepared.0);
     wire.set_cluster(versions.cluster.0);
 }
 
-pub(super) fn decode_versions(wire: capnp::Result<node_versions::Reader<'_>>) -> Result<NodeVersions, Failure> {
-    let wire = wire.map_err(|error| malformed("versions", error))?;
+fn decode_versions(wire: node_versions::Reader<'_>) -> Result<NodeVersions, Failure> {
     let [cluster, prepared, supported] =
         [wire.get_cluster(), wire.get_prepared(), wire.get_supported()].map(ClusterVersion);
     match [ClusterVersion::UNSET, cluster, prepared, supported].is_sorted() {
@@ -96,7 +75,6 @@ pub(super) fn decode_versions(wire: capnp::Result<node_versions::Reader<'_>>) ->
     }
 }
 
-fn decode_settings(wire: capnp::Result<&[u8]>) -> Result<Settings, Failure> {
-    let bytes = bounded_data("table", wire, SETTINGS_BYTES_MAX)?;
-    Settings::decode(&bytes).map_err(|error| malformed("table", error))
+fn read_settings(source: Source<'_>) -> Result<Settings, Failure> {
+    Settings::decode(&source.data(SETTINGS_BYTES_MAX)?).map_err(|error| malformed("table", error))
 }

@@ -576,10 +576,6 @@ fn who_has_departed_travels_with_what_is_staged() {
     let (_, changes, read) = request.unwrap();
     assert_eq!((&*changes, read), (&b"staged"[..], departures.clone()));
     let reply = Ok(StageReply { departures, wall_ms: 5, ..StageReply::default() });
-    let read = crossed!(
-        staged_changes_reply,
-        |wire| StageReply::encode(&reply, &ReplyHeader::default(), wire),
-        StageReply::decode
-    );
+    let read = crossed!(staged_changes_reply, |wire| write_reply(&reply, &ReplyHeader::default(), wire), read_reply);
     assert_eq!(read, reply);
 }

@@ -190,14 +190,14 @@ fn questions_for_a_layout_and_its_pieces_arrive_as_they_were_sent() {
     for parent_hash in [None, Some([7; 16])] {
         let request = LayoutRequest { epoch: 5, offset: 9, parent_hash };
         let mut message = Builder::new_default();
-        request.encode(&Default::default(), message.init_root::<layout_request::Builder<'_>>());
+        schema::convert::write_call(&Default::default(), &request, message.init_root::<layout_request::Builder<'_>>());
         let wire = message.get_root_as_reader::<layout_request::Reader<'_>>().unwrap();
-        assert_eq!(LayoutRequest::decode(wire).unwrap().1, request);
+        assert_eq!(schema::convert::read_call::<LayoutRequest>(wire).unwrap().1, request);
     }
     let mut message = Builder::new_default();
     message.init_root::<layout_request::Builder<'_>>().set_parent_hash(&[7; 15]);
     let wire = message.get_root_as_reader::<layout_request::Reader<'_>>().unwrap();
-    assert!(LayoutRequest::decode(wire).unwrap_err().message.contains("parentHash"));
+    assert!(schema::convert::read_call::<LayoutRequest>(wire).unwrap_err().message.contains("parentHash"));
     for is_delta in [false, true] {
         let whole = bytes::Bytes::from(vec![3; LAYOUT_PIECE_BYTES + 9]);
         let total = whole.len() as u64;

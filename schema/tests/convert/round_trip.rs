@@ -472,10 +472,10 @@ proptest! {
     #[test]
     fn pages_of_changes_survive(changes in vec(stored_change(), 0..5), numbers in any::<[u64; 9]>(), has_view_fence in any::<bool>()) {
         let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, rebalanced_epoch] = numbers;
-        // The header is written separately; a missing one decodes to this.
-        let header = ReplyHeader { coordinator: Some(NodeIndex(0)), ..ReplyHeader::default() };
         let notices = vec![dynamo::watch::Notice { store_key: StoreKey::of(b"b", b"k"), operation: log, logged_clock: from, position: last }];
-        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, has_view_fence, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(has_view_fence)], has_primary_moved: !has_view_fence, replicated_since: !log, announcement: dynamo::watch::Announcement { position: !last, at_ms: !now_ms }, changes, notices, highest_clock: !next };
+        // The epoch is in the header, which is written separately.
+        let page = dynamo::watch::Page { epoch: 0, log, from, next, last, now_ms, writes_begun, writes_ended, has_view_fence, departed: vec![NodeIndex(7); usize::from(has_view_fence)], has_primary_moved: !has_view_fence, replicated_since: !log, announcement: dynamo::watch::Announcement { position: !last, at_ms: !now_ms }, changes, notices, highest_clock: !next };
+        let page = convert::ChangesPage { page, since_ms, rebalanced_epoch };
         let mut message = Builder::new_default();
         convert::encode_changes_page(message.init_root(), &Ok(page.clone()));
         let wire = message.get_root_as_reader::<kv_capnp::changes_reply::Reader<'_>>().unwrap();

@@ -354,12 +354,12 @@ impl WatchState {
         pace.nudge = None;
         match result {
             None => pace.due = now,
-            Some((Ok(page), _)) => {
+            Some((Ok(ChangesPage { page, rebalanced_epoch, .. }), _)) => {
                 pace.due = if page.changes.is_empty() && pace.is_held { now } else { pace.asked + PAUSE };
                 (pace.answered, pace.retry) = (now, RETRY_MIN);
                 (self.problem, self.closed) = (None, None);
-                self.merger.rebalanced(node, page.rebalanced_epoch);
-                self.merger.answered(node, turn, page.into());
+                self.merger.rebalanced(node, rebalanced_epoch);
+                self.merger.answered(node, turn, page);
             }
             Some((Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_))), _)) => return Err(error),
             Some((Err(error), is_closed)) => {

@@ -11,7 +11,7 @@ use dynamo::{
     replica::Refusal,
     segment::Segment,
     watch::{
-        self,
+        self, Page,
         log::{Excerpt, ReadFrom},
     },
 };
@@ -56,23 +56,21 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
         // Entries that the log has evicted meanwhile are a gap, which must be reported to the reader.
         let from_here = begin.filter(|_| start == reached).unwrap_or(start);
         begin = Some(from_here);
-        let mut page = ChangesPage {
+        let mut page = Page {
             log,
             from: from_here,
             next,
             last,
-            since_ms,
             now_ms: wall_ms(),
             writes_begun,
             writes_ended,
             has_view_fence,
-            rebalanced_epoch: if is_rebalanced { known.layout().epoch } else { 0 },
             departed: departed(node, &known),
             has_primary_moved: watch::has_primary_moved(asked.log, log),
             replicated_since: watch::replicated_since(&known.ring),
             announcement,
             highest_clock,
-            ..ChangesPage::default()
+            ..Page::default()
         };
         fill(&mut page, &writes, asked)?;
         page.changes.retain(|change| watch::is_served(change, role.is_primary));
@@ -80,7 +78,8 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             !page.changes.is_empty() || !page.notices.is_empty() || asked.log != log || page.from > asked.after;
         (from, reached) = (ReadFrom::After(page.next), page.next);
         if is_wanted || (page.next >= last && !is_appended(&mut newest, &mut rings, until).await) {
-            return Ok(page);
+            let rebalanced_epoch = if is_rebalanced { known.layout().epoch } else { 0 };
+            return Ok(ChangesPage { page, since_ms, rebalanced_epoch });
         }
         // A reader who is far behind does not hold up the others.
         yield_now().await;
@@ -139,7 +138,7 @@ pub(crate) fn check(watch_bytes: u64) -> Result<(), Failure> {
 }
 
 /// Adds the writes that match, and ends the page early if they exceed the size of a reply.
-fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRequest) -> Result<(), Failure> {
+fn fill(page: &mut Page, writes: &[(u64, RecentWrite)], asked: &ChangesRequest) -> Result<(), Failure> {
     let matches = |bucket: &[u8], key: &[u8]| {
         let has_prefix = match &asked.bucket {
             Some(name) => name.as_bytes() == bucket && key.starts_with(&asked.prefix),

@@ -122,7 +122,7 @@ impl Kv {
             let page = changes::next_page(node, asked).await?;
             self.intake.check_range(&read).map(|()| page)
         };
-        self.intake.read_range(&read, serve, |page| page.changes.len()).await
+        self.intake.read_range(&read, serve, |reply| reply.page.changes.len()).await
     }
 
     /// As for changes, the caller's right is checked before and after the wait.
@@ -323,7 +323,7 @@ impl kv::Server for Kv {
             Ok(asked) => self.next_changes(&arrival, &asked).await,
             Err(failure) => Err(failure),
         };
-        if let (Some(caller), Ok(page)) = (&self.intake.caller, &page) {
+        if let (Some(caller), Ok(ChangesPage { page, .. })) = (&self.intake.caller, &page) {
             let buckets: Vec<Bytes> = page.changes.iter().map(|change| change.bucket.clone()).collect();
             let bytes = |change: &StoredChange| change.value.as_ref().map_or(0, |value| value.len() as u64);
             caller.note_read(&buckets, page.changes.iter().map(bytes));

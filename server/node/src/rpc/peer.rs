@@ -27,12 +27,12 @@ use futures_util::future::LocalBoxFuture;
 use schema::{
     convert::{
         BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, ReplyHeader, RequestHeader, SettingsReply,
-        SettingsRequest, StageReply, TREE_KEYS_MAX, TraceContext, decode_audit_request, decode_move_questions,
-        decode_peer_operations, decode_stage, decode_tree_questions, encode_audit_reply, encode_ballot_answer,
-        encode_failure, encode_move_answers, encode_peer_results, encode_positions, encode_tree_answers,
-        move_answer_bytes, peer_operation_bytes, tree_answer_keys, write_reply,
+        SettingsRequest, StageReply, TREE_KEYS_MAX, TraceContext, decode_move_questions, decode_peer_operations,
+        decode_stage, decode_tree_questions, encode_ballot_answer, encode_failure, encode_move_answers,
+        encode_peer_results, encode_tree_answers, move_answer_bytes, peer_operation_bytes, read_call, tree_answer_keys,
+        write_reply,
     },
-    peer_capnp::{layout_request, move_request, peer, peer_request, tree_request},
+    peer_capnp::{move_request, peer, peer_request, tree_request},
 };
 
 use super::{Arrival, list_length, results};
@@ -201,16 +201,12 @@ impl Peer {
     }
 
     /// A piece of a decided layout, or of its difference to the one before.
-    fn piece(&self, request: layout_request::Reader<'_>) -> Result<LayoutPiece, Failure> {
-        let (header, question) = LayoutRequest::decode(request)?;
-        self.note_header(&header);
+    async fn piece(&self, question: LayoutRequest) -> Result<LayoutPiece, Failure> {
         self.driver.node.membership.encoded_layouts.piece(&self.driver.ring_snapshot().ring, &question)
     }
 
     /// Answers a proposer, as an acceptor.
-    async fn vote(&self, question: Result<(RequestHeader, BallotRequest), Failure>) -> Result<AcceptorReply, Failure> {
-        let (header, question) = question?;
-        self.note_header(&header);
+    async fn vote(&self, question: BallotRequest) -> Result<AcceptorReply, Failure> {
         self.driver.node.membership.answer_proposer(question).await
     }
 
@@ -224,6 +220,11 @@ impl Peer {
         self.note_header(&header);
         let membership = Arc::clone(&self.driver.node.membership);
         unblocked(move || membership.answer_stage(&changes, &departures, digest)).await
+    }
+
+    async fn join_settings(&self, request: SettingsRequest) -> Result<SettingsReply, Failure> {
+        let membership = Arc::clone(&self.driver.node.membership);
+        unblocked(move || membership.join_settings(&request)).await
     }
 
     async fn answer_audit(&self, request: reap::Request) -> Result<reap::Reply, Failure> {
@@ -271,7 +272,33 @@ fn left_behind() -> Failure {
     Failure { retryable: true, ..Failure::new(ErrorCode::TooLarge, message) }
 }
 
+/// Implements methods that answer one question: `method(Params, Results): decode => handler => encode`.
+macro_rules! methods {
+    ($($method:ident($params:ident, $results:ident): $decode:path => $handler:ident => $encode:ident,)+) => {$(
+        async fn $method(self: Rc<Self>, params: peer::$params, mut wire: peer::$results) -> Result<(), Error> {
+            let arrival = Arrival::now(&self.driver);
+            let call = $decode(params.get()?.get_request()?);
+            drop(params);
+            let answer = async {
+                let (header, question) = call?;
+                self.note_header(&header);
+                self.$handler(question).await
+            };
+            $encode(&answer.await, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
+            Ok(())
+        }
+    )+};
+}
+
 impl peer::Server for Peer {
+    methods! {
+        accept(AcceptParams, AcceptResults): BallotRequest::decode_accept => vote => encode_ballot_answer,
+        audit(AuditParams, AuditResults): read_call => answer_audit => write_reply,
+        layout(LayoutParams, LayoutResults): read_call => piece => write_reply,
+        prepare(PrepareParams, PrepareResults): BallotRequest::decode_prepare => vote => encode_ballot_answer,
+        settings(SettingsParams, SettingsResults): read_call => join_settings => write_reply,
+    }
+
     async fn execute(self: Rc<Self>, params: peer::ExecuteParams, mut wire: peer::ExecuteResults) -> Result<(), Error> {
         let arrival = Arrival::settled(&self.driver).await;
         let request = params.get()?.get_request()?;
@@ -307,8 +334,7 @@ impl peer::Server for Peer {
                 .note(Duration::from_micros(header.server_micros.into()));
         }
         header.encode(reply.reborrow().init_header());
-        let positions = self.driver.node.store.positions();
-        encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);
+        reply.set_positions(&self.driver.node.store.positions()[..])?;
         match results {
             Ok(results) => encode_peer_results(reply.init_results(list_length(results.len())), &results),
             Err(failure) => encode_failure(reply.init_results(1).get(0).init_error(), &failure),
@@ -327,37 +353,11 @@ impl peer::Server for Peer {
         let mut reply = wire.get().init_reply();
         let cost = answers.iter().flatten().map(Cost::of_move).sum();
         self.paced_header(&arrival, cost).encode(reply.reborrow().init_header());
-        let positions = self.driver.node.store.positions();
-        encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);
+        reply.set_positions(&self.driver.node.store.positions()[..])?;
         match answers {
             Ok(answers) => encode_move_answers(reply.init_answers(list_length(answers.len())), &answers),
             Err(failure) => encode_failure(reply.init_answers(1).get(0).init_error(), &failure),
         }
-        Ok(())
-    }
-
-    async fn layout(self: Rc<Self>, params: peer::LayoutParams, mut wire: peer::LayoutResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let piece = self.piece(params.get()?.get_request()?);
-        write_reply(&piece, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn prepare(self: Rc<Self>, params: peer::PrepareParams, mut wire: peer::PrepareResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let question = BallotRequest::decode_prepare(params.get()?.get_request()?);
-        drop(params);
-        let answer = self.vote(question).await;
-        encode_ballot_answer(&answer, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn accept(self: Rc<Self>, params: peer::AcceptParams, mut wire: peer::AcceptResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let question = BallotRequest::decode_accept(params.get()?.get_request()?);
-        drop(params);
-        let answer = self.vote(question).await;
-        encode_ballot_answer(&answer, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
         Ok(())
     }
 
@@ -369,7 +369,7 @@ impl peer::Server for Peer {
         let staged = self.join_staged(question, digest).await;
         let mut reply = wire.get().init_reply();
         reply.set_is_same(matches!(staged, Ok((_, true))));
-        StageReply::encode(&staged.map(|(staged, _)| staged), &arrival.reply_header(self.share.limit()), reply);
+        write_reply(&staged.map(|(staged, _)| staged), &arrival.reply_header(self.share.limit()), reply);
         Ok(())
     }
 
@@ -392,41 +392,6 @@ impl peer::Server for Peer {
         Ok(())
     }
 
-    async fn settings(
-        self: Rc<Self>,
-        params: peer::SettingsParams,
-        mut wire: peer::SettingsResults,
-    ) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let question = SettingsRequest::decode(params.get()?.get_request()?);
-        drop(params);
-        let membership = Arc::clone(&self.driver.node.membership);
-        let joined = match question {
-            Ok((header, request)) => {
-                self.note_header(&header);
-                unblocked(move || membership.join_settings(&request)).await
-            }
-            Err(failure) => Err(failure),
-        };
-        SettingsReply::encode(&joined, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn audit(self: Rc<Self>, params: peer::AuditParams, mut wire: peer::AuditResults) -> Result<(), Error> {
-        let arrival = Arrival::now(&self.driver);
-        let request = decode_audit_request(params.get()?.get_request()?);
-        drop(params);
-        let reply = match request {
-            Ok((header, request)) => {
-                self.note_header(&header);
-                self.answer_audit(request).await
-            }
-            Err(failure) => Err(failure),
-        };
-        encode_audit_reply(&reply, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
-        Ok(())
-    }
-
     async fn tree(self: Rc<Self>, params: peer::TreeParams, mut wire: peer::TreeResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let questions = self.questions(&arrival, params.get()?.get_request()?);
@@ -439,8 +404,7 @@ impl peer::Server for Peer {
         let mut reply = wire.get().init_reply();
         let cost = Cost::of_bytes(bytes_read) + answers.iter().flatten().map(Cost::of_tree).sum();
         self.paced_header(&arrival, cost).encode(reply.reborrow().init_header());
-        let positions = self.driver.node.store.positions();
-        encode_positions(reply.reborrow().init_positions(list_length(positions.len())), &positions);
+        reply.set_positions(&self.driver.node.store.positions()[..])?;
         match answers {
             Ok(answers) => encode_tree_answers(reply.init_answers(list_length(answers.len())), &answers),
             Err(failure) => encode_failure(reply.init_answers(1).get(0).init_error(), &failure),

@@ -117,20 +117,40 @@ const DECODERS: &[Decoder] = &[
         tried(convert::BallotRequest::decode_accept(message.get_root::<peer_capnp::accept_request::Reader<'_>>()?))
     },
     |message| tried(convert::decode_ballot_answer(message.get_root::<peer_capnp::ballot_reply::Reader<'_>>()?)),
-    |message| tried(convert::LayoutRequest::decode(message.get_root::<peer_capnp::layout_request::Reader<'_>>()?)),
+    |message| {
+        tried(convert::read_call::<convert::LayoutRequest>(
+            message.get_root::<peer_capnp::layout_request::Reader<'_>>()?,
+        ))
+    },
     |message| {
         tried(convert::read_reply::<convert::LayoutPiece>(message.get_root::<peer_capnp::layout_reply::Reader<'_>>()?))
     },
     |message| tried(convert::decode_stage(message.get_root::<peer_capnp::staged_changes_request::Reader<'_>>()?)),
-    |message| tried(convert::StageReply::decode(message.get_root::<peer_capnp::staged_changes_reply::Reader<'_>>()?)),
-    |message| tried(convert::SettingsRequest::decode(message.get_root::<peer_capnp::settings_request::Reader<'_>>()?)),
-    |message| tried(convert::SettingsReply::decode(message.get_root::<peer_capnp::settings_reply::Reader<'_>>()?)),
+    |message| {
+        tried(convert::read_reply::<convert::StageReply>(
+            message.get_root::<peer_capnp::staged_changes_reply::Reader<'_>>()?,
+        ))
+    },
+    |message| {
+        tried(convert::read_call::<convert::SettingsRequest>(
+            message.get_root::<peer_capnp::settings_request::Reader<'_>>()?,
+        ))
+    },
+    |message| {
+        tried(convert::read_reply::<convert::SettingsReply>(
+            message.get_root::<peer_capnp::settings_reply::Reader<'_>>()?,
+        ))
+    },
     reply!(finalize_reply, dynamo::upgrade::ClusterVersion),
     request!(overview_request, convert::OverviewRequest),
     reply!(overview_reply, convert::ClusterOverview),
     request!(forget_request, dynamo::ident::NodeId),
-    |message| tried(convert::decode_audit_request(message.get_root::<peer_capnp::audit_request::Reader<'_>>()?)),
-    |message| tried(convert::decode_audit_reply(message.get_root::<peer_capnp::audit_reply::Reader<'_>>()?)),
+    |message| {
+        tried(convert::read_call::<dynamo::reap::Request>(message.get_root::<peer_capnp::audit_request::Reader<'_>>()?))
+    },
+    |message| {
+        tried(convert::read_reply::<dynamo::reap::Reply>(message.get_root::<peer_capnp::audit_reply::Reader<'_>>()?))
+    },
     |message| tried(convert::decode_json_request(message.get_root::<admin_capnp::json_request::Reader<'_>>()?)),
     reply!(json_reply, bytes::Bytes),
 ];

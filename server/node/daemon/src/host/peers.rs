@@ -14,8 +14,8 @@ use dynamo::{
 use futures_util::future::join_all;
 use reports::autopilot::NodeReport;
 use schema::convert::{
-    BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
-    decode_audit_reply, decode_ballot_answer, decode_optional_failure, encode_audit_request, encode_stage, read_reply,
+    BallotRequest, LayoutPiece, LayoutRequest, ReplyHeader, RequestHeader, Role, SettingsReply, SettingsRequest,
+    StageReply, decode_ballot_answer, decode_optional_failure, encode_stage, read_reply, write_call,
 };
 use server::{
     membership::fetching::Source,
@@ -80,7 +80,7 @@ impl NodeHost {
     pub(crate) async fn layout_piece(&self, to: &Member, question: LayoutRequest) -> Result<LayoutPiece, Failure> {
         let connection = self.connection(to).await?;
         let mut request = connection.capabilities.peer.layout_request();
-        question.encode(&self.header(), request.get().init_request());
+        write_call(&self.header(), &question, request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
         read_reply(reply)
@@ -118,9 +118,9 @@ impl Peers for NodeHost {
     async fn reap(&self, to: &Member, question: &reap::Request) -> Result<reap::Reply, Failure> {
         let connection = self.connection(to).await?;
         let mut request = connection.capabilities.peer.audit_request();
-        encode_audit_request(&self.header(), question, request.get().init_request());
+        write_call(&self.header(), question, request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
-        decode_audit_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)
+        read_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)
     }
 
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure> {
@@ -133,7 +133,7 @@ impl Peers for NodeHost {
             encode_stage(&self.header(), changes, departures, question);
             let reply = self.reply(to, request.send().promise).await?;
             let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
-            StageReply::decode(reply).map(|decoded| (decoded, reply.get_is_same()))
+            read_reply::<StageReply>(reply).map(|decoded| (decoded, reply.get_is_same()))
         };
         let probed = match changes.len() + departures.len() > INLINE_BYTES_MAX {
             true => Some(exchange(&[], &[]).await?),
@@ -152,10 +152,10 @@ impl Peers for NodeHost {
     async fn send_settings(&self, to: &Member, question: &SettingsRequest) -> Result<SettingsReply, Failure> {
         let connection = self.connection(to).await?;
         let mut request = connection.capabilities.peer.settings_request();
-        question.encode(&self.header(), request.get().init_request());
+        write_call(&self.header(), question, request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
-        let (header, reply) = SettingsReply::decode(reply)?;
+        let (header, reply) = (ReplyHeader::decode(reply.get_header()), read_reply::<SettingsReply>(reply)?);
         self.note_program(to.id, &connection.software, reply.versions, header.epoch)?;
         Ok(reply)
     }

@@ -14,7 +14,7 @@ use dynamo::{
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
-    convert::{HelloReply, LayoutPiece, LayoutRequest, RequestHeader, read_reply},
+    convert::{HelloReply, LayoutPiece, LayoutRequest, RequestHeader, read_reply, write_call},
     peer_capnp::peer,
 };
 use server::{
@@ -266,7 +266,7 @@ async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> R
 
 async fn piece(peer: &peer::Client, question: LayoutRequest) -> Result<LayoutPiece, JoinError> {
     let mut request = peer.layout_request();
-    question.encode(&RequestHeader::default(), request.get().init_request());
+    write_call(&RequestHeader::default(), &question, request.get().init_request());
     let response = request.send().promise.await.map_err(transient)?;
     let reply = response.get().and_then(|response| response.get_reply()).map_err(transient)?;
     read_reply(reply).map_err(refused)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use daemon::{RunningNode, ServeError, config::Source};
 use dynamo::operation::{Action, Address, Basis, Consistency, ErrorCode, Operation, Outcome};
 use futures_util::future::join_all;
-use schema::convert::{ChangesPage, ChangesRequest, HelloRequest, PeerIntroduction, Role, decode_changes_page};
+use schema::convert::{ChangesRequest, HelloRequest, PeerIntroduction, Role, decode_changes_page};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -462,9 +462,9 @@ fn changes_come_in_pages_of_a_megabyte() {
             let mut call = client.kv.changes_request();
             ChangesRequest { log, after, ..ChangesRequest::default() }.encode(call.get().init_request());
             let response = call.send().promise.await.unwrap();
-            decode_changes_page(response.get().unwrap().get_reply().unwrap(), 1 << 20).unwrap()
+            decode_changes_page(response.get().unwrap().get_reply().unwrap(), 1 << 20).unwrap().page
         };
-        let ChangesPage { log, next: mut after, .. } = next(0, 0).await;
+        let dynamo::watch::Page { log, next: mut after, .. } = next(0, 0).await;
         let values = [600_000, 600_000, 300_000, 10].map(|length| vec![7; length]);
         for (number, value) in values.iter().enumerate() {
             assert!(is_stored(&client.one(put(&format!("k{number}"), value, Basis::Local)).await));

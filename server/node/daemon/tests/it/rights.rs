@@ -432,7 +432,7 @@ fn a_waiting_watch_delivers_nothing_after_its_right_was_revoked() {
             let sent = call.send().promise;
             async move { decode_changes_page(sent.await.unwrap().get().unwrap().get_reply().unwrap(), 1 << 20) }
         };
-        let first = ask(0, 0).await.unwrap();
+        let first = ask(0, 0).await.unwrap().page;
         let waiting = ask(first.log, first.next);
         // The calls of a connection begin in order.
         ann.status().await;

@@ -117,9 +117,9 @@ impl Peer {
     async fn exchange(&self, settings: &Settings, prepare: Option<u16>) -> Result<Settings, Failure> {
         let mut request = self.peer.settings_request();
         let question = SettingsRequest { settings: settings.clone(), prepare: prepare.map(ClusterVersion) };
-        question.encode(&RequestHeader::default(), request.get().init_request());
+        schema::convert::write_call(&RequestHeader::default(), &question, request.get().init_request());
         let response = request.send().promise.await.unwrap();
-        SettingsReply::decode(response.get().unwrap().get_reply().unwrap()).map(|(_, reply)| reply.settings)
+        read_reply::<SettingsReply>(response.get().unwrap().get_reply().unwrap()).map(|reply| reply.settings)
     }
 }
 
