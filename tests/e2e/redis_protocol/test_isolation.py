@@ -5,9 +5,11 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from cluster import Cluster, FakeClock, slow_disk
+from cluster import WAIT_SECONDS, Cluster, FakeClock, slow_disk
 from redis_proxy import Connection, Error, Proxy, create_buckets, encode
 from redis_server import wait_until
+
+import quorate
 
 DATABASE = "--database=0=data,independent-keys"
 OLD = [f"old:{number}" for number in range(4_000)]
@@ -59,10 +61,7 @@ def slow_cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.parametrize("options", [[], ["ASYNC"]])
-def test_flushdb_spares_later_writes_even_after_its_deadline_and_if_it_is_resent(
-    slow_cluster: Cluster, options: list[str]
-) -> None:
+def test_flushdb_spares_later_writes_even_after_its_deadline_and_if_it_is_resent(slow_cluster: Cluster) -> None:
     later = [*OLD[:50], *(f"new:{number}" for number in range(50))]
     with (
         Proxy(slow_cluster.endpoints, DATABASE, "--database=1=data", "--database=2=other", timeout="2s") as proxy,
@@ -71,34 +70,49 @@ def test_flushdb_spares_later_writes_even_after_its_deadline_and_if_it_is_resent
         proxy.connect() as resender,
         witness.connect() as call,
     ):
-        flusher.socket.sendall(encode(["FLUSHDB", *options]))
+        flusher.socket.sendall(encode(["FLUSHDB"]))
         wait_until(lambda: call("EXISTS", *OLD[::30]) < len(OLD[::30]))
         assert call("MSET", *(part for key in later for part in (key, "new"))) == "OK"
-        reply = flusher.reply()
-        assert reply == "OK" if options else reply.code == "INDOUBT"
+        assert flusher.reply().code == "INDOUBT"
         for database in (0, 1):
-            error = resender.pipeline([["SELECT", database], ["FLUSHDB", *options]])[1]
+            error = resender.pipeline([["SELECT", database], ["FLUSHDB"]])[1]
             assert error.text.startswith("ERR an earlier FLUSHDB is still deleting")
         assert resender.pipeline([["SELECT", 2], ["FLUSHDB", "ASYNC"]]) == ["OK", "OK"]
         wait_until(lambda: has_flushed(proxy))
         assert (call("MGET", *later), call("DBSIZE")) == ([b"new"] * len(later), len(later))
         assert flusher("FLUSHDB", "ASYNC") == "OK"
-        wait_until(lambda: call("DBSIZE") == 0)
+        assert call("DBSIZE") == 0
 
 
 def has_flushed(proxy: Proxy) -> bool:
     return any("has finished" in line and "INFO" in line for line in proxy.log().splitlines())
 
 
-def test_after_an_asynchronous_flush_its_caller_sees_no_old_value(slow_cluster: Cluster) -> None:
-    with Proxy(slow_cluster.endpoints, DATABASE, timeout="2s") as proxy, proxy.connect() as call:
-        assert call("FLUSHDB", "ASYNC") == "OK"
-        assert not has_flushed(proxy)
-        assert call("EXISTS", *OLD[::30]) == 0
-        renewed = OLD[:10]
-        assert call.pipeline([["APPEND", key, "new"] for key in renewed]) == [3] * len(renewed)
+def test_an_asynchronous_flush_is_complete_for_every_client_when_it_replies(slow_cluster: Cluster) -> None:
+    with Proxy(slow_cluster.endpoints, DATABASE) as witness, witness.connect() as call:
+        with Proxy(slow_cluster.endpoints, DATABASE, timeout="2s") as proxy, proxy.connect() as flusher:
+            assert flusher("FLUSHDB", "ASYNC") == "OK"
+        assert (call("DBSIZE"), call("FLUSHDB")) == (0, "OK")
+
+
+def test_no_proxy_runs_the_resend_of_an_asynchronous_flush(slow_cluster: Cluster) -> None:
+    with (
+        Proxy(slow_cluster.endpoints, DATABASE, timeout="2s") as proxy,
+        Proxy(slow_cluster.endpoints, DATABASE) as other,
+        other.connect() as call,
+        quorate.connect(slow_cluster.endpoints, timeout=WAIT_SECONDS) as db,
+    ):
+        lease = db.bucket("data").group("quorate:redis")
+        with proxy.connect() as flusher:
+            flusher.socket.sendall(encode(["FLUSHDB", "ASYNC"]))
+            wait_until(lambda: lease.get("flush"))
+        assert call("SET", "later", 1) == "OK"
+        assert "an earlier FLUSHDB" in call("FLUSHDB", "ASYNC").text
         wait_until(lambda: has_flushed(proxy))
-        assert (call("MGET", *renewed), call("DBSIZE")) == ([b"new"] * len(renewed), len(renewed))
+        assert "an earlier FLUSHDB" in call("FLUSHDB", "ASYNC").text
+        assert call("KEYS", "*") == [b"later"]
+        wait_until(lambda: not lease.get("flush"))
+        assert (call("FLUSHDB", "ASYNC"), call("DBSIZE")) == ("OK", 0)
 
 
 def test_a_flush_goes_on_after_a_stall_of_its_proxy(slow_cluster: Cluster) -> None:
@@ -108,11 +122,11 @@ def test_a_flush_goes_on_after_a_stall_of_its_proxy(slow_cluster: Cluster) -> No
         proxy.connect() as flusher,
         witness.connect() as call,
     ):
-        flusher.socket.sendall(encode(["FLUSHDB", "ASYNC"]))
+        flusher.socket.sendall(encode(["FLUSHDB"]))
         wait_until(lambda: call("EXISTS", *OLD[::30]) < len(OLD[::30]))
         with proxy.frozen():
             time.sleep(2.5)
-        assert flusher.reply() == "OK"
+        assert flusher.reply().code == "INDOUBT"
         wait_until(lambda: has_flushed(proxy))
         assert call("DBSIZE") == 0
 

@@ -195,6 +195,9 @@ impl Connection {
                 self.finish_pending(0).await;
                 // Boxed, so that an idle connection does not hold its state.
                 let reply = self.link.during(Box::pin(self.session.execute(request, deadline))).await;
+                if let Some(lease) = self.session.flush_lease.take().filter(|_| !self.link.input.has_ended) {
+                    self.link.during(Box::pin(lease.release())).await;
+                }
                 self.add_reply(&name, reply);
             }
         }

@@ -1,15 +1,20 @@
 //! `FLUSHDB`, which deletes the keys one by one. It spares those that were written after it began, by the clocks of
-//! their versions, so it does no harm however long it takes.
+//! their versions, so it does no harm however long it takes. `OK` always means that the keys are gone.
 
 use std::{
+    pin::pin,
     rc::Rc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream::FuturesUnordered};
-use quorate::{buckets::list_options, hlc};
-use tokio::{sync::watch, task::spawn_local, time::sleep};
+use quorate::{Group, buckets::list_options, hlc};
+use tokio::{
+    sync::watch,
+    task::spawn_local,
+    time::{sleep, timeout},
+};
 
 use crate::{
     commands::is,
@@ -23,12 +28,54 @@ use crate::{
 /// The allowance for the difference between the clocks of synchronized nodes.
 const SKEW_MS: u64 = 10;
 
-/// How many times a flush begins, if it keeps timing out and its caller was not told `OK`. Its deletes are conditional,
-/// so repeating them is harmless.
+/// How many times a flush begins, if it keeps timing out. Its deletes are conditional, so repeating them is harmless.
 const PASSES_MAX: usize = 4;
 
-/// The pause before each further pass, so that an outage causes no busy loop.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The group and the sort key of a [`Lease`]. Redis commands do not see the items of groups.
+const LEASE_GROUP: &str = "quorate:redis";
+const LEASE_KEY: &str = "flush";
+
+/// Longer than the backoff of common clients before a resend.
+const LEASE_TTL: Duration = Duration::from_secs(15);
+const LEASE_RENEWAL: Duration = Duration::from_secs(2);
+
+/// An item in the bucket that makes all proxies refuse `FLUSHDB`. A flush holds it while its caller waits past the
+/// deadline, because that caller may give up and resend it to any proxy, which would delete the keys written since.
+pub(crate) struct Lease(Group);
+
+impl Lease {
+    fn of(queues: &Queues) -> Self {
+        Self(queues.bucket.clone().timeout(queues.timeout).group(LEASE_GROUP))
+    }
+
+    /// Only for a caller that is still connected, and so will not resend. Otherwise, or if this fails, the lease expires.
+    pub(crate) async fn release(self) {
+        drop(self.0.delete(LEASE_KEY).await);
+    }
+
+    async fn is_held(&self) -> Result<bool, quorate::Error> {
+        Ok(self.0.get(LEASE_KEY).await?.is_some())
+    }
+
+    async fn renew(&self) -> bool {
+        self.0.put(LEASE_KEY, "").ttl(LEASE_TTL).await.is_ok()
+    }
+
+    /// Returns `None` without waiting for the work if the lease can't be written.
+    async fn hold_during<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        if !self.renew().await {
+            return None;
+        }
+        let mut work = pin!(work);
+        loop {
+            if let Ok(result) = timeout(LEASE_RENEWAL, &mut work).await {
+                return Some(result);
+            }
+            // The TTL outlasts several failed renewals.
+            self.renew().await;
+        }
+    }
+}
 
 /// The flushes of all users that have begun and not ended, each with its bucket.
 #[derive(Clone, Default)]
@@ -45,15 +92,8 @@ impl Flushes {
         }
     }
 
-    /// A client that has given up resends its `FLUSHDB`, which would delete the keys written since the first.
-    fn check_none_overdue(&self, name: &str) -> Result<(), Reply> {
-        match self.0.borrow().iter().any(|(bucket, deadline)| bucket == name && deadline.left().is_zero()) {
-            true => Err(refusal(format!(
-                "an earlier FLUSHDB is still deleting the keys of bucket {name}; nothing was changed by this one. The \
-                 proxy logs when it has finished"
-            ))),
-            false => Ok(()),
-        }
+    fn has_overdue(&self, name: &str) -> bool {
+        self.0.borrow().iter().any(|(bucket, deadline)| bucket == name && deadline.left().is_zero())
     }
 
     fn begin(&self, name: &str, deadline: Deadline) {
@@ -69,13 +109,14 @@ impl Flushes {
     }
 }
 
-/// Replies by the deadline, because a resend would delete the keys that were written since. If keys remain then, a plain
-/// `FLUSHDB` is in doubt. `FLUSHDB ASYNC` replies `OK`, and these queues take the remaining keys for absent.
+/// If keys remain at the deadline, a plain `FLUSHDB` is in doubt. `FLUSHDB ASYNC` waits for them under a lease, which it
+/// leaves in `held`.
 pub(crate) async fn flush(
     queues: &Rc<Queues>,
     flushes: &Flushes,
     options: &[Bytes],
     deadline: Deadline,
+    held: &mut Option<Lease>,
 ) -> Result<Reply, Reply> {
     let is_async = match options {
         [] => false,
@@ -87,37 +128,39 @@ pub(crate) async fn flush(
     let began_ms = queues.written_ms.get().clamp(now_ms + SKEW_MS, now_ms + hlc::AHEAD_MS_MAX);
     deadline.check()?;
     queues.check_bucket()?;
-    flushes.check_none_overdue(queues.bucket.name())?;
-    let (name, buckets) =
-        (queues.bucket.name(), deadline.limit(list_options(&queues.client, false)).await.ok_or(LATE)??);
+    let name = queues.bucket.name();
+    let lease = Lease::of(queues);
+    if flushes.has_overdue(name) || deadline.limit(lease.is_held()).await.ok_or(LATE)?? {
+        return Err(refusal(format!(
+            "an earlier FLUSHDB is still deleting the keys of bucket {name}, or has just lost its caller; nothing was \
+             changed by this one, which may be a resend. Its proxy logs when it has finished; try again {LEASE_TTL:?} later"
+        )));
+    }
+    let buckets = deadline.limit(list_options(&queues.client, false)).await.ok_or(LATE)??;
     if buckets.get(name).is_some_and(|options| options.deletion_protection) {
         return Err(refusal(format!("bucket {name} has deletion protection; nothing was changed")));
     }
     flushes.begin(name, deadline);
-    let task = spawn_local(run(Rc::clone(queues), flushes.clone(), began_ms, deadline));
-    match deadline.limit(task).await {
+    let mut task = spawn_local(run(Rc::clone(queues), flushes.clone(), began_ms, deadline));
+    let mut ended = deadline.limit(&mut task).await;
+    if ended.is_none() && is_async {
+        ended = lease.hold_during(task).await;
+        *held = ended.is_some().then_some(lease);
+    }
+    match ended {
         Some(Ok(result)) => result.map(|()| OK),
-        None if is_async && time_until_later_clocks(queues, began_ms).is_zero() => {
-            queues.flushed_ms.update(|flushed_ms| flushed_ms.max(Some(began_ms)));
-            Ok(OK)
-        }
         Some(Err(_)) | None => Err(in_doubt(
             "FLUSHDB is still deleting the keys that were written before it; the proxy logs when it has finished",
         )),
     }
 }
 
-/// Whoever gets `OK` or sees a key vanish, and then writes, must get a clock that the flush spares.
-fn time_until_later_clocks(queues: &Queues, began_ms: u64) -> Duration {
-    Duration::from_millis((began_ms + SKEW_MS).saturating_sub(queues.now_ms() as u64))
-}
-
 async fn run(queues: Rc<Queues>, flushes: Flushes, began_ms: u64, deadline: Deadline) -> Result<(), Reply> {
-    sleep(time_until_later_clocks(&queues, began_ms)).await;
+    // Whoever gets `OK` or sees a key vanish, and then writes, must get a clock that the flush spares.
+    sleep(Duration::from_millis((began_ms + SKEW_MS).saturating_sub(queues.now_ms() as u64))).await;
     let result = delete_all(&queues, began_ms).await;
     let bucket = queues.bucket.name();
     flushes.end(bucket, deadline);
-    queues.flushed_ms.update(|flushed_ms| flushed_ms.filter(|flushed_ms| *flushed_ms > began_ms));
     // Until the deadline, the caller gets the result.
     match &result {
         _ if !deadline.left().is_zero() => {}
@@ -130,16 +173,12 @@ async fn run(queues: Rc<Queues>, flushes: Flushes, began_ms: u64, deadline: Dead
 async fn delete_all(queues: &Rc<Queues>, began_ms: u64) -> Result<(), Reply> {
     let _turn = queues.flushing.lock().await;
     let mut outcome = Outcome::default();
-    for passes in 1.. {
+    for _ in 0..PASSES_MAX {
         outcome.failure = None;
         delete_until_failure(queues, began_ms, &mut outcome).await;
         let may_pass = |reply: &Reply| ["TRYAGAIN", "INDOUBT"].iter().any(|code| reply.message().starts_with(code));
-        let gives_up = passes >= PASSES_MAX && queues.flushed_ms.get().is_none();
-        if gives_up || !outcome.failure.as_ref().is_some_and(may_pass) {
+        if !outcome.failure.as_ref().is_some_and(may_pass) {
             break;
-        }
-        if passes >= PASSES_MAX {
-            sleep(RETRY_PAUSE).await;
         }
     }
     outcome.check()

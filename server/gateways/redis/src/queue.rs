@@ -66,8 +66,6 @@ pub(crate) struct Queues {
     pub(crate) scans: Semaphore,
     /// Held by the `FLUSHDB` that is deleting.
     pub(crate) flushing: Mutex<()>,
-    /// Set while a `FLUSHDB` that has replied `OK` is deleting. Values that were written until this time count as absent.
-    pub(crate) flushed_ms: Cell<Option<u64>>,
     /// The keys that have needed an [`Addition`]. Trying a compare-and-set first each time would look like starvation to
     /// the nodes, which would pause the other clients' increments for it.
     counters: RefCell<HashSet<Vec<u8>>>,
@@ -119,7 +117,6 @@ impl Queues {
             rounds,
             scans: Semaphore::new(SCANS_MAX),
             flushing: Mutex::default(),
-            flushed_ms: Cell::new(None),
             counters: RefCell::default(),
             written_ms: Cell::new(0),
             is_rejected: Cell::new(false),
@@ -227,14 +224,8 @@ impl Queues {
                 return Again::default();
             }
         };
-        let is_flushed = self.is_flushed(version.as_ref());
-        if is_flushed {
-            state = State::new(None, state.now_ms);
-        }
-        // A node would add to the flushed number.
         if is_contended
             && version.is_some()
-            && !is_flushed
             && let Some((addition, count)) = self.find_addition(&jobs, &mut state)
         {
             self.remember_counter(key);
@@ -261,10 +252,6 @@ impl Queues {
         };
         again.extend(later);
         (again, has_conflicted)
-    }
-
-    fn is_flushed(&self, version: Option<&Version>) -> bool {
-        version.zip(self.flushed_ms.get()).is_some_and(|(version, time_ms)| version.precedes(time_ms, self.now_ms()))
     }
 
     fn remember_counter(&self, key: &[u8]) {

@@ -14,7 +14,7 @@ use crate::{
     BUFFER_BYTES_MAX, Database,
     commands::{check_arity, integer, is},
     deadline::{Deadline, LATE},
-    flush::flush,
+    flush::{Lease, flush},
     keyspace,
     memory::{Share, work_bytes},
     queue::Queues,
@@ -65,6 +65,8 @@ pub(crate) struct Session {
     name: Option<Bytes>,
     pub(crate) protocol: Protocol,
     pub(crate) has_quit: bool,
+    /// What the last command has left for the connection to release.
+    pub(crate) flush_lease: Option<Lease>,
     user: Option<Rc<User>>,
     /// Whether the caller is served even if the cluster has no users.
     is_trusted: bool,
@@ -116,6 +118,7 @@ impl Session {
             name: None,
             protocol,
             has_quit: false,
+            flush_lease: None,
             user,
             is_trusted,
             database: 0,
@@ -230,7 +233,9 @@ impl Session {
             ("SCAN", false) => keyspace::scan(&*self.queues()?, arguments, deadline).await,
             ("KEYS", false) => keyspace::keys(&*self.queues()?, &arguments[0], deadline).await,
             ("DBSIZE", false) => keyspace::size(&*self.queues()?, deadline).await,
-            ("FLUSHDB", false) => flush(&self.queues()?, &self.shared.flushes, arguments, deadline).await,
+            ("FLUSHDB", false) => {
+                flush(&self.queues()?, &self.shared.flushes, arguments, deadline, &mut self.flush_lease).await
+            }
             ("RENAME", false) if !self.has_independent_keys() => Err(not_atomic("RENAME")),
             ("RENAME", false) => transaction::rename(&self.queues()?, &arguments[0], &arguments[1], deadline).await,
             (_, false) => self.run(request, deadline).await,

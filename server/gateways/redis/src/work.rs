@@ -19,7 +19,7 @@ pub(crate) enum Step {
     Command(&'static Command, Vec<Bytes>),
     Script(Rc<Call>),
     Store(Entry),
-    /// Deletes the stored value, even one that a flush hides. Its guard must show that there is one.
+    /// Deletes the stored value. Its guard must show that there is one.
     Delete,
 }
 
@@ -104,7 +104,7 @@ impl Work {
 
 impl Version {
     /// A clock that is far in the future says nothing about the time of the write, and must not protect the key forever.
-    pub(crate) fn precedes(&self, time_ms: u64, now_ms: i64) -> bool {
+    fn precedes(&self, time_ms: u64, now_ms: i64) -> bool {
         let is_far_ahead = |written_ms| written_ms > now_ms as u64 + 2 * hlc::AHEAD_MS_MAX;
         self.written_ms.is_some_and(|written_ms| written_ms <= time_ms || is_far_ahead(written_ms))
     }
