@@ -16,7 +16,7 @@ use dynamo::{
     hlc,
     ident::{OpId, idempotency::IdempotencyKey},
     layout::Level,
-    operation::{Action, Address, Basis, Consistency, Operation, Reply, TTL_IS_CLOCK_FROM},
+    operation::{Action, Address, Basis, Consistency, Operation, Reply, TTL_IS_CLOCK_FROM, inherited_expiry},
     reserved,
 };
 use schema::convert::TraceContext;
@@ -355,6 +355,12 @@ impl Put {
     /// already expired.
     pub fn expires_at(self, time: SystemTime) -> Self {
         Self(self.0.change(|operation| expire_at(&mut operation.action, clock_at(time))))
+    }
+
+    /// For a put with the context of a read in a strong bucket: keeps the expiry that was read, or that of a later touch.
+    #[doc(hidden)]
+    pub fn inherit_expiry(self, read: SystemTime) -> Self {
+        Self(self.0.change(|operation| expire_at(&mut operation.action, inherited_expiry(clock_at(read)))))
     }
 
     /// Writes only if the key has no value, and fails with [`Error::Conflict`] otherwise. Exactly one of several

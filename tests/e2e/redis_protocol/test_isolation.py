@@ -3,6 +3,7 @@
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import WAIT_SECONDS, Cluster, FakeClock, slow_disk
@@ -44,6 +45,21 @@ def test_after_a_failed_select_no_command_reaches_a_database(call: Connection, f
     assert "SELECT failed" in call("EVAL", "return redis.call('DEL', KEYS[1])", 1, "k").text
     assert "SELECT failed" in call.pipeline([["UNWATCH"], ["MULTI"], ["DEL", "k"], ["EXEC"]])[-1].text
     assert call.pipeline([["PING"], ["SELECT", 0], ["GET", "k"]]) == ["PONG", "OK", b"1"]
+
+
+@pytest.mark.parametrize("change", ["APPEND k x", "INCR k", "SET k 1 KEEPTTL", "HINCRBY k field 1"])
+def test_a_command_that_keeps_the_expiry_keeps_a_concurrent_touch(
+    cluster: Cluster, call: Connection, change: str
+) -> None:
+    assert call.pipeline([change.split(), ["EXPIRE", "k", 3600]])[1] == 1
+    with quorate.connect(cluster.endpoints, timeout=WAIT_SECONDS) as db, ThreadPoolExecutor() as pool:
+        for hours in range(2, 50):
+            changed = pool.submit(call, *change.split())
+            assert db.bucket("data").touch("k", hours * 3600)
+            assert not isinstance(changed.result(), Error)
+            assert call("TTL", "k") == pytest.approx(hours * 3600, abs=600)
+    soon = int(time.time()) + 1800
+    assert call.pipeline([["EXPIREAT", "k", soon], change.split(), ["EXPIRETIME", "k"]])[2] == soon
 
 
 @pytest.fixture

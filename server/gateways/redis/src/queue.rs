@@ -393,6 +393,7 @@ impl Queues {
         let context =
             version.map(|version| if version.written_ms.is_some() { version.context } else { Context::ABSENT });
         let entry = state.entry().map(|entry| (entry.value.encode(), entry.expiry));
+        let has_new_expiry = state.has_new_expiry;
         // A decoded hash can be many times the size of its value.
         drop(state);
         let bucket = self.bucket.clone().timeout(deadline.left());
@@ -404,9 +405,12 @@ impl Queues {
             None => context.into_iter().fold(bucket.delete(key.clone()), quorate::Delete::context).await,
             Some((value, expiry)) => {
                 let put = context.into_iter().fold(bucket.put(key.clone(), value), quorate::Put::context);
+                let time = |time_ms: i64| UNIX_EPOCH + Duration::from_millis(time_ms as u64);
                 match expiry {
                     Expiry::Never => put.await,
-                    Expiry::At(time_ms) => put.expires_at(UNIX_EPOCH + Duration::from_millis(time_ms as u64)).await,
+                    Expiry::At(time_ms) if has_new_expiry => put.expires_at(time(time_ms)).await,
+                    // A touch changes no version, so the compare-and-set would not notice one since the read.
+                    Expiry::At(time_ms) => put.inherit_expiry(time(time_ms)).await,
                     Expiry::After(ttl_ms) => put.ttl(Duration::from_millis(ttl_ms as u64)).await,
                 }
             }

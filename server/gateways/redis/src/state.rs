@@ -18,6 +18,8 @@ pub(crate) struct State {
     pub(crate) is_observed: bool,
     /// Whether a command such as `INCR` has succeeded.
     pub(crate) is_incremented: bool,
+    /// Whether a command has replaced the expiry that was read, even by the same time.
+    pub(crate) has_new_expiry: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -78,6 +80,11 @@ impl State {
     }
 
     pub(crate) fn replace(&mut self, entry: Option<Entry>) {
+        self.has_new_expiry = true;
+        self.change(entry);
+    }
+
+    fn change(&mut self, entry: Option<Entry>) {
         self.entry = entry;
         self.changes += 1;
     }
@@ -91,7 +98,7 @@ impl State {
     /// Sets the value and keeps the expiry, which only the nodes judge.
     pub(crate) fn update(&mut self, value: Value) {
         let expiry = self.expiry();
-        self.replace(Some(Entry { value, expiry }));
+        self.change(Some(Entry { value, expiry }));
     }
 
     /// Returns whether the key exists.
@@ -105,7 +112,7 @@ impl State {
         // With a second reference, the hash would be copied.
         self.entry = None;
         let result = edit(Rc::make_mut(&mut hash));
-        self.replace((!hash.is_empty()).then(|| Entry { value: Value::Hash(hash), expiry }));
+        self.change((!hash.is_empty()).then(|| Entry { value: Value::Hash(hash), expiry }));
         Ok(result)
     }
 }
