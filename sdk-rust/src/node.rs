@@ -216,7 +216,8 @@ impl Node {
     }
 
     /// Applies the requested change, if any, and returns the cluster's users, their permissions and the bucket limits.
-    /// A change takes effect on this node immediately and on the others shortly afterward.
+    /// A change takes effect on this node immediately and on the others shortly afterward. One that takes rights away
+    /// waits for all members, and fails with `maybe_applied` if some have not confirmed it, although it is stored.
     pub async fn users(&self, request: UsersRequest) -> Result<Users, Error> {
         admin_call!(self, users_request, request)
     }

@@ -22,7 +22,11 @@ const SPREAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Changes or lists users at any node.
 pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Result<Users, AdminError> {
-    Ok(connection.ask_in_turn(async |node| node.users(request.clone()).await).await?)
+    let asked = connection.ask_in_turn(async |node| node.users(request.clone()).await).await;
+    asked.map_err(AdminError::from).map_err(|error| match error.kind {
+        ErrorKind::MaybeApplied => error.next("quorate status, and quorate auth list"),
+        ErrorKind::Failed | ErrorKind::Invalid | ErrorKind::Unavailable | ErrorKind::Refused => error,
+    })
 }
 
 /// Whether the cluster has no users.

@@ -7,6 +7,7 @@ mod bucket_options;
 mod diagnosis;
 mod reaping;
 mod regions;
+mod revocations;
 mod ring_changes;
 mod settings;
 
@@ -136,11 +137,15 @@ impl Admin {
             node.membership.regions.role().check_open()?;
         }
         let (access, action) = (Arc::clone(&node.access), describe(&request));
+        let is_revocation = revocations::is_revocation(&request);
         // Audit afterwards, when the names have been validated.
         let mut users = unblocked(move || access.users(request)).await?;
         self.audit(action);
         if let Some(caller) = &self.caller {
             hide_from(caller, &mut users);
+        }
+        if is_revocation {
+            revocations::confirm(&NodeHost::new(node)).await?;
         }
         Ok(users)
     }
