@@ -197,7 +197,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     (
         "lmdb",
         "schema metadata lock_file compression_state file_state mapping traits page header cursor pages outline prefetch audit \
-         free_list carving dictionaries packing compression packing_writer guard space tables raw",
+         free_list carving dictionaries packing compression packing_writer guard space tables",
     ),
     (
         "wal",

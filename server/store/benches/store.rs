@@ -7,6 +7,8 @@ mod timing;
 
 use std::{
     cell::{Cell, RefCell},
+    fs,
+    hint::black_box,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -23,7 +25,8 @@ use dynamo::{
     replica::{MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
-use store::{CompletionQueue, HintSubmission, Progress, RawEngine, Store, StoreConfig, Submission};
+use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, WithoutTls, types};
+use store::{CompletionQueue, HintSubmission, Progress, Store, StoreConfig, Submission};
 
 const VALUE_BYTES: usize = 100;
 const BITS: u8 = 8;
@@ -72,7 +75,7 @@ fn main() {
             store.snapshot().read_all(operations, &mut results);
             results.iter().filter(|result| matches!(result, ReplicaReply::Record(_))).count()
         };
-        let read_raw = |keys: &[[u8; 32]]| raw.read_all(keys.iter()).expect("LMDB reads").0 as usize;
+        let read_raw = |keys: &[[u8; 32]]| raw.read_all(keys).expect("LMDB reads");
         timing::compare(
             &format!("reads, {size} a snapshot"),
             &mut [
@@ -247,10 +250,55 @@ impl<'s> Worker<'s> {
     }
 }
 
+/// The baseline: plain LMDB with the store's settings and batching, but without its journal, record format or
+/// replication logic.
+struct RawEngine {
+    env: Env<WithoutTls>,
+    table: Database<'static, types::Bytes, types::Bytes>,
+}
+
+impl RawEngine {
+    #[allow(unsafe_code)]
+    fn create(directory: &Path) -> heed::Result<Self> {
+        fs::create_dir(directory)?;
+        let mut options = EnvOpenOptions::new().read_txn_without_tls();
+        options.map_size(1 << 40).max_readers(2048).max_dbs(8);
+        // SAFETY: the folder is new, and only this environment uses it.
+        let env = unsafe { options.open(directory) }?;
+        let created = env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
+            Ok(CommitOrAbort::<_, ()>::Commit(opener.create_database(transaction, Some("records"))?))
+        });
+        let table = created?.unwrap_commit();
+        Ok(Self { env, table })
+    }
+
+    /// Writes a batch in one synchronous transaction, in the order given.
+    fn put_all(&self, keys: &[[u8; 32]], value: &[u8]) -> heed::Result<()> {
+        let mut transaction = self.env.write_txn()?;
+        for key in keys {
+            self.table.put(&mut transaction, key, value)?;
+        }
+        transaction.commit()
+    }
+
+    /// Reads a batch in one snapshot, with the first byte of each value. Returns how many keys were found.
+    fn read_all(&self, keys: &[[u8; 32]]) -> heed::Result<usize> {
+        let transaction = self.env.read_txn()?;
+        let mut found = 0;
+        for key in keys {
+            if let Some(value) = self.table.get(&transaction, key)? {
+                found += 1;
+                black_box(value.first().copied());
+            }
+        }
+        Ok(found)
+    }
+}
+
 fn put_raw(raw: &RawEngine, keys: &[u64], record: &[u8]) -> usize {
     let mut keys: Vec<[u8; 32]> = keys.iter().map(|key| address(*key).store_key.0).collect();
     keys.sort_unstable();
-    raw.put_all(keys.iter().map(|key| (key, record))).expect("LMDB writes");
+    raw.put_all(&keys, record).expect("LMDB writes");
     keys.len()
 }
 

@@ -20,7 +20,6 @@ pub(crate) mod packing_writer;
 mod page;
 pub(crate) mod pages;
 mod prefetch;
-pub(crate) mod raw;
 pub(crate) mod schema;
 pub(crate) mod space;
 pub(crate) mod tables;
