@@ -13,7 +13,7 @@ use super::snapshot::Snapshot;
 use crate::{
     format::partitioning::{first_key, last_key, shard_of},
     limits::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX},
-    lmdb::{pages::Access, schema::RECORDS},
+    lmdb::{packing::records_up_to, pages::Access, schema::RECORDS},
     shard::state::Shard,
 };
 
@@ -142,16 +142,9 @@ impl<V: FnMut(&StoreKey, &[u8]) -> Result<(), RecordError>> Scan<V> {
     /// Reads a shard's part of the range. Returns whether it reached the end.
     fn read(&mut self, shard: &Shard, access: Access) -> Result<bool, String> {
         let pages = shard.tables.pages_with(access).map_err(|error| error.to_string())?;
-        let (began, mut is_end, mut malformed) = (Instant::now(), true, false);
-        let first = self.first.0;
-        let walked = pages.walk(RECORDS, Some(&first), &mut |key, record| {
-            let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
-                malformed = true;
-                return ControlFlow::Break(());
-            };
-            if key > self.last {
-                return ControlFlow::Break(());
-            }
+        let (began, mut is_end) = (Instant::now(), true);
+        let (first, last) = (self.first.0, self.last);
+        let visit = |key, record: &[u8]| {
             if self.is_full(began, record) {
                 is_end = false;
                 return ControlFlow::Break(());
@@ -160,12 +153,9 @@ impl<V: FnMut(&StoreKey, &[u8]) -> Result<(), RecordError>> Scan<V> {
                 self.add(key, record);
             }
             ControlFlow::Continue(())
-        });
-        match walked {
-            Ok(_) if !malformed => Ok(is_end),
-            Ok(_) => Err(shard.damaged("a key has an invalid length")),
-            Err(error) => Err(shard.damaged(error.to_string())),
-        }
+        };
+        let walked = records_up_to(last, |visit| pages.walk(RECORDS, Some(&first), visit), visit);
+        walked.map(|()| is_end).map_err(|error| shard.damaged(error.to_string()))
     }
 
     fn is_full(&self, began: Instant, next: &[u8]) -> bool {

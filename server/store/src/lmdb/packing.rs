@@ -8,6 +8,8 @@
 
 use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 
+use dynamo::ident::StoreKey;
+
 use super::{
     cursor::{Cursor, Visit},
     dictionaries,
@@ -102,6 +104,23 @@ fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<S
         Cow::Borrowed(bytes) => ask(last, bytes, key)?.map_break(|found| found.map(Cow::Borrowed)),
         Cow::Owned(bytes) => ask(last, &bytes, key)?.map_break(|found| found.map(|found| Cow::Owned(found.to_vec()))),
     })
+}
+
+/// Runs a walk over records, and visits those up to the key `last` until `visit` stops.
+pub(crate) fn records_up_to<R, E: From<PageError>>(
+    last: StoreKey,
+    walk: impl FnOnce(&mut Visit<'_>) -> Result<R, E>,
+    mut visit: impl FnMut(StoreKey, &[u8]) -> ControlFlow<()>,
+) -> Result<(), E> {
+    let mut is_malformed = false;
+    walk(&mut |key, record| {
+        let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
+            is_malformed = true;
+            return ControlFlow::Break(());
+        };
+        if key > last { ControlFlow::Break(()) } else { visit(key, record) }
+    })?;
+    if is_malformed { Err(PageError::Content("a key has an invalid length").into()) } else { Ok(()) }
 }
 
 /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns

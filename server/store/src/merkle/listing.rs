@@ -10,7 +10,7 @@ use dynamo::{ident::StoreKey, peer::TreePath, record};
 
 use crate::{
     limits::{SCAN_RECORDS_MAX, SCAN_TIME_MAX},
-    lmdb::{schema::RECORDS, tables::Tables},
+    lmdb::{packing::records_up_to, schema::RECORDS, tables::Tables},
     wal::shared_tables::SharedTables,
 };
 
@@ -57,15 +57,8 @@ pub(crate) fn list(
     measure: ListingLimits,
 ) -> Result<Listing, String> {
     let pages = tables.pages().map_err(|error| error.to_string())?;
-    let (began, mut listing, mut is_malformed) = (Instant::now(), Listing::default(), false);
-    let walked = pages.walk(RECORDS, Some(&first.0), &mut |key, record| {
-        let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
-            is_malformed = true;
-            return ControlFlow::Break(());
-        };
-        if key > last {
-            return ControlFlow::Break(());
-        }
+    let (began, mut listing) = (Instant::now(), Listing::default());
+    let visit = |key, record: &[u8]| {
         let count = listing.keys.len();
         let is_late = count % KEYS_PER_CLOCK_CHECK == KEYS_PER_CLOCK_CHECK - 1 && began.elapsed() > measure.time;
         if count >= measure.keys || is_late {
@@ -74,12 +67,10 @@ pub(crate) fn list(
         }
         listing.add(key, record, measure.is_deleted_counted);
         ControlFlow::Continue(())
-    });
-    match walked {
-        Ok(_) if !is_malformed => Ok(listing),
-        Ok(_) => Err("a key has an invalid length".to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
+    };
+    records_up_to(last, |visit| pages.walk(RECORDS, Some(&first.0), visit), visit)
+        .map_err(|error| error.to_string())?;
+    Ok(listing)
 }
 
 /// Lists a whole range, in as many snapshots as it takes, until it has `keys_max` keys. Changes in between may
@@ -97,6 +88,12 @@ pub(crate) fn list_all(tables: &SharedTables<Tables>, range: &TreePath, keys_max
     Ok(all)
 }
 
+/// Whether a record belongs to another key. Then the key in the page was damaged, and a read of the true key finds
+/// nothing: the record is lost. Its checksum does not reveal this, because it is seeded with only a part of the key.
+pub(crate) fn is_misplaced(key: &StoreKey, record: &[u8]) -> bool {
+    record::claimed_key(record).is_some_and(|claimed| claimed != *key && record::verify(&claimed, record).is_ok())
+}
+
 impl Listing {
     /// The keys of records that can't be read.
     pub(crate) fn unreadable(&self) -> impl Iterator<Item = StoreKey> {
@@ -112,9 +109,7 @@ impl Listing {
         } else {
             record::verify(&key, record)
         };
-        // The checksum alone does not reveal it, because it is seeded with only a part of the key.
-        let claimed = record::claimed_key(record);
-        let is_misplaced = claimed.is_some_and(|claimed| claimed != key && record::verify(&claimed, record).is_ok());
+        let is_misplaced = is_misplaced(&key, record);
         self.is_misplaced |= is_misplaced;
         self.bytes += record.len() as u64;
         self.keys.push((key, digest.ok().filter(|_| !is_misplaced)));

@@ -16,6 +16,7 @@ use crate::{
         schema::{PARTITIONS, RECORDS, parse_partition_key, partition_key},
         tables::Tables,
     },
+    merkle::listing::is_misplaced,
     shard::state::Shard,
     wal::shared_tables::SharedTables,
 };
@@ -143,36 +144,25 @@ pub(crate) fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> Scru
     let (first, last) = (first_key(prefix, bits), last_key(prefix, bits));
     let mut report = ScrubReport { partitions: 1, ..ScrubReport::default() };
     let mut sum = 0_u128;
-    let (mut is_malformed, mut misplaced) = (false, 0_u64);
-    let walked = {
-        let visit = &mut |key: &[u8], record: &[u8]| {
-            let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
-                is_malformed = true;
-                return ControlFlow::Break(());
-            };
-            if key > last {
-                return ControlFlow::Break(());
+    let mut misplaced = 0_u64;
+    let visit = |key, record: &[u8]| {
+        match (record::verify(&key, record), is_misplaced(&key, record)) {
+            (Ok(digest), false) => {
+                report.sound += 1;
+                sum = sum.wrapping_add(digest);
             }
-            match (record::verify(&key, record), is_misplaced(&key, record)) {
-                (Ok(digest), false) => {
-                    report.sound += 1;
-                    sum = sum.wrapping_add(digest);
-                }
-                (Ok(_) | Err(_), is_misplaced) => {
-                    report.damaged += 1;
-                    report.damaged_keys.push(key);
-                    misplaced += u64::from(is_misplaced);
-                }
+            (Ok(_) | Err(_), is_misplaced) => {
+                report.damaged += 1;
+                report.damaged_keys.push(key);
+                misplaced += u64::from(is_misplaced);
             }
-            ControlFlow::Continue(())
-        };
-        packing::walk(pages, RECORDS, Some(&first.0), visit)
+        }
+        ControlFlow::Continue(())
     };
+    let walked = packing::records_up_to(last, |visit| packing::walk(pages, RECORDS, Some(&first.0), visit), visit);
     let mut note = |what: &dyn std::fmt::Display| report.errors.push(format!("partition {prefix:#x}/{bits}: {what}"));
     if let Err(error) = walked {
         note(&error);
-    } else if is_malformed {
-        note(&"a key has an invalid length");
     }
     if misplaced > 0 {
         note(&format_args!("{misplaced} records are stored under the wrong keys"));
@@ -193,12 +183,6 @@ pub(crate) fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> Scru
     let is_sum_wrong = report.damaged == 0 && row.inexact == 0 && sum != row.sum;
     report.partitions_wrong = u64::from(row.records != records || is_sum_wrong || !report.errors.is_empty());
     report
-}
-
-/// Whether a record belongs to another key. Then the key in the page was damaged, and a read of the true key finds
-/// nothing: the record is lost. Its checksum does not reveal this, because it is seeded with only a part of the key.
-fn is_misplaced(key: &StoreKey, record: &[u8]) -> bool {
-    record::claimed_key(record).is_some_and(|claimed| claimed != *key && record::verify(&claimed, record).is_ok())
 }
 
 /// The current row of a partition.

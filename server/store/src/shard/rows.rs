@@ -24,6 +24,7 @@ use crate::{
     index::entries::RecordChange,
     lmdb::{
         metadata::encode_metadata,
+        packing::records_up_to,
         schema::{METADATA, METADATA_CLOSED, PARTITIONS, RECORDS, TREES, node_key, partition_key},
         tables::Tables,
     },
@@ -53,9 +54,6 @@ pub(super) enum RowsError {
     /// A partition's row is damaged.
     #[error("the row of partition {prefix:#x}/{bits} can't be used: {error:?}")]
     Row { prefix: u32, bits: u8, error: RowError },
-    /// A damaged page holds an impossible key.
-    #[error("a key has an invalid length")]
-    Key,
 }
 
 impl RowsError {
@@ -63,7 +61,7 @@ impl RowsError {
     pub(super) fn kind(&self) -> StorageErrorKind {
         match self {
             Self::Read(error) => error.kind(),
-            Self::Row { .. } | Self::Key => StorageErrorKind::Damage,
+            Self::Row { .. } => StorageErrorKind::Damage,
         }
     }
 }
@@ -260,20 +258,16 @@ impl<'e> ShardRows<'e> {
         most: usize,
         mut visit: impl FnMut(StoreKey, &[u8]),
     ) -> Result<(), RowsError> {
-        let (mut left, mut is_malformed) = (most, false);
-        self.edit.walk(RECORDS, &first.0, &mut |key, record| {
-            let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
-                is_malformed = true;
-                return ControlFlow::Break(());
-            };
-            if left == 0 || key > *last {
+        let mut left = most;
+        let visit = |key, record: &[u8]| {
+            if left == 0 {
                 return ControlFlow::Break(());
             }
             left -= 1;
             visit(key, record);
             ControlFlow::Continue(())
-        })?;
-        if is_malformed { Err(RowsError::Key) } else { Ok(()) }
+        };
+        Ok(records_up_to(*last, |visit| self.edit.walk(RECORDS, &first.0, visit), visit)?)
     }
 
     /// Stores what buckets take after the changes, as of a position, in those of the sums that are current.
