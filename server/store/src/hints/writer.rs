@@ -31,7 +31,6 @@ use crate::{
     wal::{
         abort_reason::{self, AbortReason},
         commit_log::CommitLog,
-        read_view::ReadError,
     },
 };
 
@@ -193,11 +192,11 @@ impl HintWriter {
         let mut rows = StoredHints::begin(&shared).map_err(AbortReason::by_engine)?;
         let mut batch = self.hint_table.begin();
         for (number, operation) in operations {
-            if let Some(minted) = batch.apply(&mut rows, operation.clone()).map_err(aborted_by_rows)? {
+            if let Some(minted) = batch.apply(&mut rows, operation.clone())? {
                 replies.mint(*number, minted);
             }
         }
-        let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
+        let staged = batch.stage(&mut rows)?;
         replies.show_minted();
         shared.publish_set_aside(rows.aside());
         let (began, (changeset, changes)) = (Instant::now(), rows.finish());
@@ -257,10 +256,6 @@ fn is_drop(operation: &HintOperation) -> bool {
         HintOperation::Drop { .. } => true,
         HintOperation::Keep { .. } | HintOperation::Mint { .. } => false,
     }
-}
-
-fn aborted_by_rows(error: ReadError) -> AbortReason {
-    AbortReason::by(error.kind(), &error)
 }
 
 /// The hints' share of the disk is used up; nothing was applied.

@@ -79,7 +79,7 @@ impl Writer {
 
     fn store_bucket_sizes(&mut self) -> Result<(), AbortReason> {
         let CountProgress::UpTo(_, sizes) = &self.counted else { return Ok(()) };
-        let (stale, _) = self.shard.counted_buckets().map_err(|error| AbortReason::by(error.kind(), &error))?;
+        let (stale, _) = self.shard.counted_buckets()?;
         let mut sums: BTreeMap<Key, Sums> = stale.into_iter().map(|bucket| (bucket, Sums::default())).collect();
         sums.extend(sizes.0.iter().map(|(bucket, sums)| (bucket.clone(), *sums)));
         let sums: Vec<(Key, Sums)> = sums.into_iter().collect();

@@ -108,12 +108,12 @@ impl ExpiryUpkeep {
         }
         let (mut step, mut stores_progress) = (Step::Cleanup, false);
         if !shard.expiry.corrections().is_empty() {
-            shard.apply_corrections(&mut edit, entries_max).map_err(aborted)?;
+            shard.apply_corrections(&mut edit, entries_max)?;
         } else if let Some(from) = self.merge_from {
-            self.merge_from = shard.merge_slots(&mut edit, from, self.merge_before, entries_max).map_err(aborted)?;
+            self.merge_from = shard.merge_slots(&mut edit, from, self.merge_before, entries_max)?;
         } else if edit.header.covered < ALL_KEYS {
             edit.may_grow = usage.used_percent() < BUILD_PERCENT_MAX;
-            if !shard.build_expiry_index(&mut edit, entries_max).map_err(aborted)? {
+            if !shard.build_expiry_index(&mut edit, entries_max)? {
                 return Ok(None);
             }
             step = Step::Build;
@@ -145,7 +145,7 @@ impl ExpiryUpkeep {
             changes.put(TREES, key.into(), None);
             Ok(())
         });
-        let next = walked.map_err(aborted)?;
+        let next = walked?;
         drop(view);
         if !changes.is_empty() {
             commit(writer, changes, true)?;
@@ -256,8 +256,4 @@ fn entry_of(key: &[u8], record: &[u8]) -> Option<Entry> {
 
 fn first_of(kind: Kind) -> Location {
     Location { kind, slot: 0, store_key: NO_KEYS }
-}
-
-fn aborted(error: ReadError) -> AbortReason {
-    AbortReason::by(error.kind(), &error)
 }

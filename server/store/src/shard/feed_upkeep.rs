@@ -72,7 +72,7 @@ impl Writer {
             return false;
         }
         let changes_max = usage.writes_max().clamp(DELETES_AT_ONCE, TRIM_BLOCKS_MAX);
-        let edit = self.plan_trim(&usage, changes_max).map_err(|error| AbortReason::by(error.kind(), &error));
+        let edit = self.plan_trim(&usage, changes_max).map_err(AbortReason::from);
         let has_more = edit.as_ref().is_ok_and(|edit| edit.changes.len() >= changes_max);
         match edit.and_then(|edit| self.commit_logs(edit)) {
             Ok(()) if has_more => return true,

@@ -184,7 +184,7 @@ impl Writer {
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         self.log.prepare(&mut self.space, &usage, &need)?;
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
-        rows.store_nodes(&shard.forest(), NODES_AT_ONCE).map_err(|error| aborted_by_rows(error.into()))?;
+        rows.store_nodes(&shard.forest(), NODES_AT_ONCE)?;
         if is_last {
             rows.put_closed(position);
         }

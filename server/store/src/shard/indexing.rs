@@ -11,7 +11,7 @@ use crate::{
     format::changeset::Changeset,
     index::jobs::STEP_TIME,
     lmdb::space::{Pressure, SpaceNeeded},
-    wal::{abort_reason::AbortReason, read_view::ReadError},
+    wal::abort_reason::AbortReason,
 };
 
 /// Number of deleted index entries that listings must have skipped to trigger a checkpoint (memtable flush). Skipping
@@ -26,11 +26,10 @@ impl Writer {
         if skipped >= SKIPPED_MIN && self.log.checkpoint_if_below(2 * skipped, &self.space) {
             shard.indexes.skipped.store(0, Ordering::Relaxed);
         }
-        let aborted = |error: ReadError| AbortReason::by(error.kind(), &error);
         let (began, mut has_ranked) = (Instant::now(), Ok(true));
         while has_ranked == Ok(true) && began.elapsed() < STEP_TIME {
             has_ranked =
-                shard.rankings.step(shard.number, &shard.tables).map_err(|error| drop(self.outcome_of(aborted(error))));
+                shard.rankings.step(shard.number, &shard.tables).map_err(|error| drop(self.outcome_of(error.into())));
         }
         let (began, gaps, mut can_read) = (Instant::now(), &shard.indexes.gaps, true);
         while can_read && gaps.has_work() && began.elapsed() < STEP_TIME {
@@ -38,7 +37,7 @@ impl Writer {
             can_read = shard.tables.view().is_ok_and(|view| gaps.step(&view).is_ok());
         }
         let has_indexed = shard.step_indexes(|changes| {
-            let committed = changes.map_err(aborted).and_then(|changes| self.commit_entries(changes));
+            let committed = changes.map_err(AbortReason::from).and_then(|changes| self.commit_entries(changes));
             committed.map_err(|aborted| drop(self.outcome_of(aborted))).is_ok()
         });
         has_indexed || has_ranked == Ok(true) || can_read && gaps.has_work()

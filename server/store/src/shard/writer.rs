@@ -193,9 +193,9 @@ impl Writer {
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
         rows.update_indexes().map_err(aborted_by_rows)?;
-        rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
+        rows.append_changes(&shard.forest(), nodes_max(pressure))?;
         let (recounted, position) = (rows.take_recounted(), rows.position_after(&shard.forest()));
-        rows.put_bucket_sizes(position).map_err(|error| aborted_by_rows(error.into()))?;
+        rows.put_bucket_sizes(position)?;
         let logged = rows.take_logged(self.feed.run);
         let expiry = rows.expiry.take();
         let (mut changes, committed) = rows.finish();

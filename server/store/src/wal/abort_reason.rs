@@ -5,7 +5,10 @@ use std::fmt::Display;
 
 use dynamo::replica::ReplicaReply;
 
-use super::shared_tables::{SharedTables, has_failed};
+use super::{
+    read_view::ReadError,
+    shared_tables::{SharedTables, has_failed},
+};
 use crate::{
     disk::health::{Health, SharedHealth},
     error::{self, StorageErrorKind},
@@ -85,6 +88,12 @@ impl AbortReason {
                 ReplicaReply::Failed(error::unknown(&what))
             }
         }
+    }
+}
+
+impl From<ReadError> for AbortReason {
+    fn from(error: ReadError) -> Self {
+        Self::by(error.kind(), &error)
     }
 }
 
