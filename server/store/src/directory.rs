@@ -81,7 +81,7 @@ const NODE_OVERHEAD_PAGES: u64 = 32;
 
 const METADATA_IDENTITY: &str = "identity";
 pub(crate) const METADATA_LAYOUT: &str = "layout";
-const METADATA_KNOWN_PEERS: &str = "acquaintances";
+pub(crate) const METADATA_KNOWN_PEERS: &str = "acquaintances";
 const METADATA_SHARD: &str = "shard";
 
 /// Creates the hints of a new store, given the data directory and the folder in which the store is being built.
@@ -133,11 +133,6 @@ impl Directory {
     /// Whether a store was ever created in a directory, even if it is damaged by now.
     pub(crate) fn exists(directory: &Path) -> bool {
         directory.join(DATA).exists()
-    }
-
-    /// What the store in a directory belongs to; `None` if none was ever created there. Holds the lock meanwhile.
-    pub(crate) fn read_identity(directory: &Path) -> Result<Option<StoreIdentity>, OpenError> {
-        Self::read_unopened(directory, read_identity)
     }
 
     /// Reads the node's metadata of a store in any format, and changes nothing in it. `None` if there is no store.
@@ -262,16 +257,6 @@ impl Directory {
         }
         drop(transaction);
         Ok(tables)
-    }
-
-    /// The node's record of known peers, as it was last stored.
-    pub(crate) fn known_peers(&self) -> Result<Vec<u8>, OpenError> {
-        self.metadata_entry(METADATA_KNOWN_PEERS)
-    }
-
-    /// Stores the node's record of known peers durably.
-    pub(crate) fn put_known_peers(&self, known_peers: &[u8]) -> Result<(), OpenError> {
-        self.put_metadata(METADATA_KNOWN_PEERS, known_peers)
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -432,12 +417,7 @@ fn refuse_foreign_files(root: &Path) -> Result<(), OpenError> {
 fn create_store(root: &Path, config: &StoreConfig, layout: &[u8], create_hints: CreateHints) -> Result<(), OpenError> {
     let founding = root.join(FOUNDING);
     // An unfinished store was never renamed, so it never served a request and holds nothing that was acknowledged.
-    match fs::remove_dir_all(&founding) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(OpenError::io(founding, "could not delete an unfinished store")(error));
-        }
-        Ok(()) | Err(_) => {}
-    }
+    filesystem::remove_folder(&founding).map_err(OpenError::io(&founding, "could not delete an unfinished store"))?;
     let mut directory = [0; 16];
     getrandom::fill(&mut directory)
         .map_err(|error| OpenError::Configuration(format!("cannot get random bytes: {error}")))?;
@@ -502,7 +482,7 @@ fn check_owner(root: &Path, config: &StoreConfig, identity: &StoreIdentity) -> R
     Ok(())
 }
 
-fn read_identity(path: &Path, node: &Environment) -> Result<StoreIdentity, OpenError> {
+pub(crate) fn read_identity(path: &Path, node: &Environment) -> Result<StoreIdentity, OpenError> {
     let transaction = node.env.read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
     let bytes = metadata_entry(path, &node.metadata, &transaction, METADATA_IDENTITY)?;
     decode_identity(bytes)
@@ -547,6 +527,6 @@ fn shard_path(data: &Path, shard: u8) -> PathBuf {
     data.join(format!("shard-{shard}"))
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

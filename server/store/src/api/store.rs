@@ -20,7 +20,7 @@ use dynamo::{
 use super::{compactor::Compactor, open_snapshots::OpenSnapshots, watchdog::Watchdog};
 use crate::{
     config::{StoreConfig, StoreIdentity},
-    directory::Directory,
+    directory::{Directory, METADATA_KNOWN_PEERS, read_identity},
     disk::{ballast::with_ballast_released, filesystem},
     error::{self, OpenError},
     format::partitioning::shard_of,
@@ -166,7 +166,7 @@ impl Store {
 
     /// What the store in a directory belongs to, without opening it; `None` if none was ever created there.
     pub fn read_identity(directory: &Path) -> Result<Option<StoreIdentity>, OpenError> {
-        Directory::read_identity(directory)
+        Directory::read_unopened(directory, read_identity)
     }
 
     /// Durably keeps a note in a directory that has no store yet. Fails if no store may be created there.
@@ -195,12 +195,12 @@ impl Store {
 
     /// The node's record of known peers, as it was last stored; empty at first.
     pub fn known_peers(&self) -> Result<Vec<u8>, OpenError> {
-        self.directory.known_peers()
+        self.directory.metadata_entry(METADATA_KNOWN_PEERS)
     }
 
     /// Stores the node's record of known peers durably.
     pub fn put_known_peers(&self, known_peers: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_known_peers(known_peers)
+        self.directory.put_metadata(METADATA_KNOWN_PEERS, known_peers)
     }
 
     /// The shard that takes the writes of a key.

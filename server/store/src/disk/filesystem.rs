@@ -238,6 +238,12 @@ pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
+/// Removes a folder with all that it holds, if it exists.
+pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 /// Options that open a file for writing, or create it for the node's own user only.
 pub(crate) fn private_file() -> OpenOptions {
     let mut options = File::options();

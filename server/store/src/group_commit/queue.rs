@@ -407,11 +407,16 @@ impl<O: Payload> Queue<O> {
 
     /// Adds a request to create or change rows.
     pub(crate) fn adopt(&self, adoption: RowsRequest) -> Result<(), Failure> {
+        self.enqueue(|state| state.short.push_back(Job::Adopt(adoption)))
+    }
+
+    /// Adds work with `add` and wakes the writer, unless the queue is closed.
+    fn enqueue(&self, add: impl FnOnce(&mut State<O>)) -> Result<(), Failure> {
         let mut state = self.lock();
         if state.is_closed {
             return Err(error::closing());
         }
-        state.short.push_back(Job::Adopt(adoption));
+        add(&mut state);
         drop(state);
         self.changed.notify_one();
         Ok(())
@@ -421,15 +426,10 @@ impl<O: Payload> Queue<O> {
     /// space, or the writer has stopped.
     pub(crate) fn wait_for_checkpoint(&self) {
         let (done, answer) = mpsc::sync_channel(1);
-        let mut state = self.lock();
-        if state.is_closed {
-            return;
+        if self.enqueue(|state| state.short.push_back(Job::Checkpoint(done))).is_ok() {
+            // An error means that the writer has ended.
+            let _ = answer.recv();
         }
-        state.short.push_back(Job::Checkpoint(done));
-        drop(state);
-        self.changed.notify_one();
-        // An error means that the writer has ended.
-        let _ = answer.recv();
     }
 
     /// Makes an idle writer do what it does between groups. Does not block.
@@ -446,14 +446,7 @@ impl<O: Payload> Queue<O> {
     /// the result of a later write does not show that.
     pub(crate) fn wait_for_submitted(&self) -> Result<(), Failure> {
         let (done, answer) = mpsc::sync_channel(1);
-        let mut state = self.lock();
-        if state.is_closed {
-            return Err(error::closing());
-        }
-        let last = state.submitted;
-        state.barriers.push((last, done));
-        drop(state);
-        self.changed.notify_one();
+        self.enqueue(|state| state.barriers.push((state.submitted, done)))?;
         answer.recv().map_err(|_| error::closing())
     }
 

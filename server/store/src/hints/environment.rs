@@ -21,7 +21,7 @@ use journal::Journal;
 
 use crate::{
     config::StoreIdentity,
-    directory::{Directory, HINTS_NUMBER, journal_identity},
+    directory::{Directory, HINTS_NUMBER, hex, journal_identity},
     disk::{filesystem, health::SharedHealth},
     error::{OpenError, PageError},
     lmdb::{
@@ -31,7 +31,7 @@ use crate::{
         metadata::{metadata_entry, put_metadata},
         pages::Pages,
         schema::{DATA_FILE, METADATA, Table},
-        tables::{Environment, reopen},
+        tables::{Environment, open_tables_as, reopen},
         traits::{Journalled, Reopen},
     },
     wal::{
@@ -178,7 +178,6 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, Open
     let transaction = tables.env.read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
     let found = metadata_entry(path, &environment.metadata, &transaction, METADATA_IDENTITY)?;
     if found != directory.identity.directory {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let (found, expected) = (hex(found), hex(&directory.identity.directory));
         return Err(OpenError::WrongIdentity { path: path.to_owned(), what: "directory", found, expected });
     }
@@ -190,25 +189,7 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, Open
 /// Opens the tables. A missing table is damage, and is not created again.
 fn tables(environment: &Environment, path: &Path) -> Result<HintTables, OpenError> {
     let env = environment.env.clone();
-    let open = || {
-        env.open_databases_and_commit(env.read_txn()?, |opener, transaction| -> heed::Result<_> {
-            let tables = (
-                opener.open_database(transaction, Some(HINTS))?,
-                opener.open_database(transaction, Some(ASIDE))?,
-                opener.open_database(transaction, Some(USAGES))?,
-            );
-            Ok(match tables {
-                (Some(hints), Some(aside), Some(usages)) => CommitOrAbort::Commit((hints, aside, usages)),
-                (_, _, _) => CommitOrAbort::Abort(()),
-            })
-        })
-    };
-    let (hints, aside, usages) = match open().map_err(OpenError::engine(path, "open the hint tables"))? {
-        CommitOrAbort::Commit(tables) => tables,
-        CommitOrAbort::Abort(()) => {
-            return Err(OpenError::Damaged { path: path.to_owned(), detail: "a table is missing".to_owned() });
-        }
-    };
+    let [hints, aside, usages] = open_tables_as(&env, [HINTS, ASIDE, USAGES], path, "open the hint tables")?;
     let file = env.try_clone_inner_file().map_err(OpenError::engine(path, "share the data file"))?;
     let mapping = Mapping::of(&env, path, Arc::clone(&environment.state), None);
     Ok(HintTables { env, hints, aside, usages, metadata: environment.metadata, file: Arc::new(file), mapping })

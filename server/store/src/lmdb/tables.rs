@@ -189,7 +189,16 @@ pub(crate) fn reopen<const N: usize>(
 }
 
 fn open_tables<const N: usize>(env: &Env<WithoutTls>, names: [&str; N]) -> Result<[Table; N], OpenError> {
-    let path = env.path().join(DATA_FILE);
+    open_tables_as(env, names, &env.path().join(DATA_FILE), "open its tables")
+}
+
+/// Opens tables, and names `path` and `action` in its errors. A missing table is damage, and is not created again.
+pub(crate) fn open_tables_as<const N: usize>(
+    env: &Env<WithoutTls>,
+    names: [&str; N],
+    path: &Path,
+    action: &'static str,
+) -> Result<[Table; N], OpenError> {
     let open = || {
         env.open_databases_and_commit(env.read_txn()?, |opener, transaction| -> heed::Result<_> {
             let mut tables = Vec::with_capacity(N);
@@ -202,9 +211,9 @@ fn open_tables<const N: usize>(env: &Env<WithoutTls>, names: [&str; N]) -> Resul
             })
         })
     };
-    match open().map_err(OpenError::engine(&path, "open its tables"))? {
+    match open().map_err(OpenError::engine(path, action))? {
         CommitOrAbort::Commit(tables) => Ok(tables),
-        CommitOrAbort::Abort(()) => Err(OpenError::Damaged { path, detail: "a table is missing".to_owned() }),
+        CommitOrAbort::Abort(()) => Err(OpenError::Damaged { path: path.into(), detail: "a table is missing".into() }),
     }
 }
 

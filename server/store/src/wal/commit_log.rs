@@ -11,7 +11,7 @@
 //! checkpoint is retried, and only deletes are accepted meanwhile.
 
 use std::{
-    fs, io,
+    io,
     sync::{Arc, atomic::Ordering, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -187,12 +187,7 @@ pub(crate) enum CommitError {
 /// is replaced.
 pub(crate) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<(), OpenError> {
     let path = tables.env().path().join(FOLDER);
-    match fs::remove_dir_all(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(OpenError::io(path, "could not delete an unfinished journal")(error));
-        }
-        Ok(()) | Err(_) => {}
-    }
+    filesystem::remove_folder(&path).map_err(OpenError::io(&path, "could not delete an unfinished journal"))?;
     let journal = Journal::create(&path, &settings(identity), Position::default()).map_err(OpenError::journal)?;
     store(tables, &Changeset::default(), journal.end()).map_err(OpenError::engine(&path, "store the position"))
 }

@@ -15,7 +15,7 @@
 
 use std::{
     error::Error,
-    fs, io,
+    fs,
     ops::ControlFlow,
     path::Path,
     sync::{
@@ -171,9 +171,7 @@ pub(crate) fn remove_unfinished(data: &Path) {
 }
 
 fn remove(folder: &Path) {
-    if let Err(error) = fs::remove_dir_all(folder)
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = filesystem::remove_folder(folder) {
         tracing::warn!(path = %folder.display(), %error, "could not delete the temporary files of a compaction");
     }
 }
