@@ -18,22 +18,26 @@ use futures_util::FutureExt;
 
 use crate::connection_state::ConnectionState;
 use crate::direct_server::Target;
+use crate::gate::{Gate, Guarded};
 
 /// Creates a capability for a peer, like [`capnp_rpc::new_client`]. A method that is still running is dropped when its
 /// caller cancels the call.
-pub fn new_client<C, S>(server: S) -> C
-where
-    C: FromServer<S>,
-{
+pub fn new_client<C: FromServer<S>, S>(server: S) -> C {
     new_client_from_rc(Rc::new(server))
 }
 
 /// Like [`new_client`], for a shared object.
-pub fn new_client_from_rc<C, S>(server: Rc<S>) -> C
-where
-    C: FromServer<S>,
-{
-    let Cancellable(client) = capnp_rpc::new_client_from_rc(server);
+pub fn new_client_from_rc<C: FromServer<S>, S>(server: Rc<S>) -> C {
+    wrap(server, None)
+}
+
+/// Like [`new_client`], behind a gate.
+pub fn new_gated_client<C: FromServer<S>, S>(server: S, gate: Gate) -> C {
+    wrap(Rc::new(server), Some(gate))
+}
+
+fn wrap<C: FromServer<S>, S>(server: Rc<S>, gate: Option<Gate>) -> C {
+    let Cancellable(client) = capnp_rpc::new_client_from_rc(Rc::new(Guarded { behind: C::from_server(server), gate }));
     client
 }
 
@@ -109,19 +113,19 @@ impl<C: FromClientHook> FromClientHook for Cancellable<C> {
     }
 }
 
-impl<S, C: FromServer<S>> FromServer<S> for Cancellable<C> {
-    type Dispatch = Dispatch<C::Dispatch>;
+impl<C: FromClientHook, D: Server + Clone + 'static> FromServer<Guarded<D>> for Cancellable<C> {
+    type Dispatch = Dispatch<D>;
 
-    fn from_server(server: Rc<S>) -> Self::Dispatch {
-        Dispatch(C::from_server(server))
+    fn from_server(server: Rc<Guarded<D>>) -> Self::Dispatch {
+        Dispatch(server)
     }
 }
 
 #[derive(Clone)]
-struct Dispatch<D>(D);
+struct Dispatch<D>(Rc<Guarded<D>>);
 
-impl<D: Deref> Deref for Dispatch<D> {
-    type Target = D::Target;
+impl<D> Deref for Dispatch<D> {
+    type Target = Guarded<D>;
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -138,13 +142,11 @@ impl<D: Server + Clone + 'static> Server for Dispatch<D> {
     ) -> DispatchCallResult {
         let call = Call::of(&params);
         if let Some(Call { link, target: Some(target), .. }) = &call {
-            let object = self.0.clone();
-            let dispatch = move |(interface, method), params, results| {
-                object.clone().dispatch_call(interface, method, params, results).promise
-            };
+            let object = Rc::clone(&self.0);
+            let dispatch = move |method, params, results| object.dispatch(method, params, results).promise;
             link.routes.learn(*target, Rc::new(dispatch));
         }
-        let mut begun = self.0.dispatch_call(interface_id, method_id, params, results);
+        let mut begun = self.0.dispatch((interface_id, method_id), params, results);
         match call {
             Some(call) => {
                 let handler = poll_fn(move |context| call.poll_unless_cancelled(&mut begun.promise, context));
@@ -155,6 +157,6 @@ impl<D: Server + Clone + 'static> Server for Dispatch<D> {
     }
 
     fn as_ptr(&self) -> usize {
-        self.0.as_ptr()
+        self.0.behind.as_ptr()
     }
 }
