@@ -22,12 +22,7 @@ pub enum CloseReason {
     PeerClosedInFrame,
     /// The operating system reported an error on the socket.
     #[error("socket: {detail}")]
-    Socket {
-        /// The kind of the error.
-        kind: io::ErrorKind,
-        /// Its text.
-        detail: String,
-    },
+    Socket { kind: io::ErrorKind, detail: String },
     /// A segment table announced more than this connection may receive.
     #[error("frame length of {announced_bytes} bytes exceeds the limit of {limit_bytes}")]
     FrameTooLarge {
@@ -38,12 +33,7 @@ pub enum CloseReason {
     },
     /// A segment table announced more segments than allowed.
     #[error("frame with {announced} segments exceeds the limit of {limit}")]
-    TooManySegments {
-        /// The announced number.
-        announced: u64,
-        /// The limit.
-        limit: usize,
-    },
+    TooManySegments { announced: u64, limit: usize },
     /// The bytes of a frame are not a Cap'n Proto RPC message.
     #[error("not an RPC message: {detail}")]
     Malformed {
@@ -52,16 +42,10 @@ pub enum CloseReason {
     },
     /// A frame was not complete in time.
     #[error("an incomplete frame made too little progress in {limit:?}")]
-    FrameTimeout {
-        /// The limit.
-        limit: Duration,
-    },
+    FrameTimeout { limit: Duration },
     /// The peer does not read: nothing, or next to nothing, could be written for too long.
     #[error("the peer read too little of its pending data in {limit:?}")]
-    OutgoingStalled {
-        /// The limit.
-        limit: Duration,
-    },
+    OutgoingStalled { limit: Duration },
     /// The peer reads too slowly: more waits to be sent than this side is willing to hold.
     #[error("{queued_bytes} bytes are queued for the peer, the limit is {limit_bytes}")]
     OutgoingOverflow {
@@ -72,12 +56,7 @@ pub enum CloseReason {
     },
     /// The peer holds more answers than allowed without sending `Finish` for them.
     #[error("{answers} calls are unfinished, the limit is {limit}")]
-    TooManyAnswers {
-        /// Unfinished calls.
-        answers: usize,
-        /// The limit.
-        limit: usize,
-    },
+    TooManyAnswers { answers: usize, limit: usize },
     /// One message carries more capabilities than allowed, or this side exports more to the peer than allowed.
     #[error("{count} capabilities, the limit is {limit}")]
     TooManyCapabilities {
@@ -88,22 +67,13 @@ pub enum CloseReason {
     },
     /// The peer did not authenticate in time.
     #[error("the peer did not complete the handshake within {limit:?}")]
-    HelloTimeout {
-        /// The limit.
-        limit: Duration,
-    },
+    HelloTimeout { limit: Duration },
     /// The RPC layer refused what the peer sent, or the peer aborted the connection with an error.
     #[error("RPC protocol: {detail}")]
-    Protocol {
-        /// What was wrong.
-        detail: String,
-    },
+    Protocol { detail: String },
     /// Code that served this connection panicked. Other connections are not affected.
     #[error("a panic while serving the connection: {detail}")]
-    Panicked {
-        /// The message of the panic.
-        detail: String,
-    },
+    Panicked { detail: String },
 }
 
 impl CloseReason {

@@ -51,8 +51,7 @@ pub(crate) fn parse_table(
         return Err(CloseReason::TooManySegments { announced, limit: limits.segments });
     }
     let segments = announced as usize;
-    // One length per segment behind the count, padded to a whole word.
-    let header_bytes = (segments / 2 + 1) * WORD_BYTES;
+    let header_bytes = table_bytes(segments);
     let mut ends = Vec::new();
     if segments > 1 {
         ends.reserve_exact(segments);
@@ -64,21 +63,18 @@ pub(crate) fn parse_table(
         };
         words += u64::from(length);
         let announced_bytes = header_bytes as u64 + words * WORD_BYTES as u64;
+        let too_large = || CloseReason::FrameTooLarge { announced_bytes, limit_bytes: frame_limit_bytes };
         if announced_bytes > frame_limit_bytes as u64 {
-            return Err(CloseReason::FrameTooLarge { announced_bytes, limit_bytes: frame_limit_bytes });
+            return Err(too_large());
         }
         if segments > 1 {
-            ends.push(u32::try_from(words).map_err(|_| too_large(announced_bytes, frame_limit_bytes))?);
+            ends.push(u32::try_from(words).map_err(|_| too_large())?);
         }
     }
     if bytes.len() < header_bytes {
         return Ok(None);
     }
     Ok(Some(Table { header_bytes, body_words: words as usize, ends: ends.into_boxed_slice() }))
-}
-
-fn too_large(announced_bytes: u64, limit_bytes: usize) -> CloseReason {
-    CloseReason::FrameTooLarge { announced_bytes, limit_bytes }
 }
 
 fn read_u32(bytes: &[u8], index: usize) -> Option<u32> {
@@ -99,6 +95,7 @@ pub(crate) fn write_table(segments: &[&[u8]], out: &mut Vec<u8>) {
 
 /// Length of the segment table for that many segments.
 pub(crate) fn table_bytes(segments: usize) -> usize {
+    // One length per segment behind the count, padded to a whole word.
     (segments / 2 + 1) * WORD_BYTES
 }
 

@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::rc::Rc;
 
-use capnp::OutputSegments;
 use capnp::message::{Builder, HeapAllocator};
 
 use crate::frame::{table_bytes, write_table};
@@ -52,10 +51,7 @@ impl Outgoing {
     /// Appends a message as one frame.
     pub(crate) fn push(&mut self, message: &Rc<Builder<HeapAllocator>>) {
         let output = message.get_segments_for_output();
-        let segments: &[&[u8]] = match &output {
-            OutputSegments::SingleSegment(segments) => segments,
-            OutputSegments::MultiSegment(segments) => segments,
-        };
+        let segments: &[&[u8]] = &output;
         let body_bytes: usize = segments.iter().map(|segment| segment.len()).sum();
         let header_bytes = table_bytes(segments.len());
         let is_shared = body_bytes >= SHARED_BYTES;
@@ -100,27 +96,13 @@ impl Outgoing {
             }
             used < SLICES
         };
-        'pieces: for piece in &self.pieces {
-            match piece {
-                Piece::Copied(buffer) => {
-                    if !add(buffer) {
-                        break 'pieces;
-                    }
-                }
-                Piece::Shared(message, _) => match message.get_segments_for_output() {
-                    OutputSegments::SingleSegment([segment]) => {
-                        if !add(segment) {
-                            break 'pieces;
-                        }
-                    }
-                    OutputSegments::MultiSegment(segments) => {
-                        for segment in segments {
-                            if !add(segment) {
-                                break 'pieces;
-                            }
-                        }
-                    }
-                },
+        for piece in &self.pieces {
+            let has_room = match piece {
+                Piece::Copied(buffer) => add(buffer),
+                Piece::Shared(message, _) => message.get_segments_for_output().iter().copied().all(&mut add),
+            };
+            if !has_room {
+                break;
             }
         }
         used

@@ -230,7 +230,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Classifies a message, and refuses those that the RPC layer must not see.
     fn deliver(&mut self, segments: Segments, permit: Option<Permit>) -> Result<(Incoming, Kind), CloseReason> {
-        self.clock.frame_is_complete();
+        self.clock.restart();
         let limits = &self.link.limits;
         let Incoming { mut message, .. } = Incoming::new(segments, limits);
         let root = message.get_root::<message::Reader<'_>>()?;
@@ -254,23 +254,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     fn poll_claim(&mut self, bytes: usize, context: &mut Context<'_>) -> Poll<Option<Permit>> {
-        let permit = match &mut self.claim {
-            Some(claim) => ready!(claim.as_mut().poll(context)),
+        let claim = match &mut self.claim {
+            Some(claim) => claim,
             None => {
                 let budget = self.link.budget();
                 if let Some(permit) = budget.try_claim(bytes) {
                     return Poll::Ready(permit);
                 }
-                let mut claim: Claim = Box::pin(budget.claim(bytes));
-                match claim.as_mut().poll(context) {
-                    Poll::Ready(permit) => permit,
-                    Poll::Pending => {
-                        self.claim = Some(claim);
-                        return Poll::Pending;
-                    }
-                }
+                self.claim.insert(Box::pin(budget.claim(bytes)))
             }
         };
+        let permit = ready!(claim.as_mut().poll(context));
         self.claim = None;
         // The peer is not to blame for the time spent in the budget's queue.
         self.clock.restart();
@@ -393,10 +387,6 @@ struct FrameClock {
 }
 
 impl FrameClock {
-    fn frame_is_complete(&mut self) {
-        self.started = None;
-    }
-
     fn restart(&mut self) {
         self.started = None;
     }

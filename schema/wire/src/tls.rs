@@ -246,10 +246,7 @@ pub(crate) fn host_of(address: &str) -> &str {
 impl Socket {
     /// The address of the other side.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        match self {
-            Self::Plain(stream) => stream.peer_addr(),
-            Self::Encrypted(stream) => stream.get_ref().0.peer_addr(),
-        }
+        self.tcp_stream().peer_addr()
     }
 
     /// Whether the input that was read so far ends with TLS's `close_notify`.
