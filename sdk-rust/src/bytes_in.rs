@@ -8,52 +8,23 @@ pub trait IntoBytes {
     fn into_bytes(self) -> Bytes;
 }
 
-impl IntoBytes for Bytes {
-    fn into_bytes(self) -> Bytes {
-        self
-    }
+/// Implements the trait for types that share a conversion.
+macro_rules! convert_with {
+    ($convert:path: $($source:ty),+) => {$(
+        impl IntoBytes for $source {
+            fn into_bytes(self) -> Bytes {
+                $convert(self)
+            }
+        }
+    )+};
 }
 
-impl IntoBytes for &Bytes {
-    fn into_bytes(self) -> Bytes {
-        self.clone()
-    }
-}
+convert_with!(Bytes::from: Bytes, Vec<u8>, String);
+convert_with!(Bytes::clone: &Bytes);
+convert_with!(copy: &str, &String, &[u8], &Vec<u8>);
 
-impl IntoBytes for Vec<u8> {
-    fn into_bytes(self) -> Bytes {
-        Bytes::from(self)
-    }
-}
-
-impl IntoBytes for String {
-    fn into_bytes(self) -> Bytes {
-        Bytes::from(self)
-    }
-}
-
-impl IntoBytes for &str {
-    fn into_bytes(self) -> Bytes {
-        Bytes::copy_from_slice(self.as_bytes())
-    }
-}
-
-impl IntoBytes for &String {
-    fn into_bytes(self) -> Bytes {
-        Bytes::copy_from_slice(self.as_bytes())
-    }
-}
-
-impl IntoBytes for &[u8] {
-    fn into_bytes(self) -> Bytes {
-        Bytes::copy_from_slice(self)
-    }
-}
-
-impl IntoBytes for &Vec<u8> {
-    fn into_bytes(self) -> Bytes {
-        Bytes::copy_from_slice(self)
-    }
+fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
 }
 
 impl<const LENGTH: usize> IntoBytes for &[u8; LENGTH] {
