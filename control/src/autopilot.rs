@@ -110,7 +110,7 @@ async fn round(host: &impl Host, autopilot: &mut Autopilot) -> Result<Activity, 
 async fn observe(host: &impl Host, layout: &Layout, survey: &MemberReports) -> BTreeMap<NodeId, Report> {
     let probed = nodes_to_probe(layout, &survey.staged);
     let members = stream::iter(&survey.answers).map(async |(id, answer)| {
-        let member = layout.member(layout.index_of(*id)?)?;
+        let member = layout.member_with_id(*id)?;
         let mut report = report(answer, ask(host, member).await?);
         // A pause or a mark may have reached only this member.
         host.timeout(ANSWER_TIMEOUT, exchange_settings(host, member, None)).await?.ok()?;
@@ -187,10 +187,9 @@ fn current_leader(host: &impl Host, settings: &Settings) -> Result<Member, Wait>
     Policy::in_force(settings)?;
     let known = host.members();
     let layout = known.layout();
-    leader(layout, |id| id == host.id() || !host.is_down(id)).cloned().ok_or_else(|| {
-        let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-        Wait::NoMajority(acceptors.map(|member| member.name.clone()).collect())
-    })
+    leader(layout, |id| id == host.id() || !host.is_down(id))
+        .cloned()
+        .ok_or_else(|| Wait::NoMajority(layout.acceptors().map(|member| member.name.clone()).collect()))
 }
 
 /// Writes all entries or none. Blocks.

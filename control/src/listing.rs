@@ -59,11 +59,11 @@ pub fn check_scan(
             "the number of partitions may differ between epoch {} and epoch {epoch}; fetch the ring and start the scan again",
             layout.epoch
         );
-        return Err(Failure { retryable: true, ..Failure::with_message(ErrorCode::StaleView, message) });
+        return Err(Failure::new(ErrorCode::StaleView, message));
     }
     if scan.partition >= layout.partitions() {
         let message = format!("partition: {} of {}; fetch the ring", scan.partition, layout.partitions());
-        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     check_complete(known, epoch, scan.partition, is_complete)?;
     let after = (!scan.cursor.is_empty()).then(|| scan.cursor[..].try_into().map(StoreKey)).transpose();
@@ -80,18 +80,18 @@ pub fn check_cursor(
     let (layout, Cursor { epoch, bits, partitions, after }) = (known.layout(), cursor);
     if *bits != layout.partition_bits {
         let message = format!("node {name} has a layout with a different number of partitions");
-        return Err(Failure::with_message(ErrorCode::StaleView, message));
+        return Err(Failure::new(ErrorCode::StaleView, message));
     }
     if !(1..=PARTITIONS_MAX).contains(&partitions.len())
         || partitions.iter().any(|partition| *partition >= layout.partitions())
         || after.is_some_and(|after| layout.partition(&StoreKey(after).id()) != partitions[0])
     {
         let message = format!("cursor: expected 1 to {PARTITIONS_MAX} partitions, and a key in the first of them");
-        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     partitions.iter().try_for_each(|&partition| {
         check_complete(known, *epoch, partition, &is_complete).map_err(|Failure { message, .. }| {
-            Failure::with_message(ErrorCode::StaleView, format!("partition {partition} on node {name}: {message}"))
+            Failure::new(ErrorCode::StaleView, format!("partition {partition} on node {name}: {message}"))
         })
     })
 }
@@ -143,7 +143,7 @@ pub fn needs_groups(what: &str) -> Failure {
         "the cluster has ordered groups, which this client does not support; upgrade the client, or {what} one bucket \
          at a time"
     );
-    Failure::with_message(ErrorCode::Unsupported, message)
+    Failure::new(ErrorCode::Unsupported, message)
 }
 
 /// How an owner deletes the keys of a bucket.

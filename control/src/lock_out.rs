@@ -2,10 +2,9 @@
 //! tombstones can be purged without waiting for it. The rule is in [`dynamo::departures::lock_out`], and the design in
 //! `docs/design/reaping.md`.
 //!
-//! Lock-outs are decided during an *audit*, the cluster-wide check that precedes purging. They are stored on the
-//! partition's *custodians* (its owners and first fallbacks) and on a majority of the Paxos acceptors. A node that
-//! missed the audit may become a custodian in a later layout, so it *refreshes* its table of departed nodes from the
-//! acceptors before it trusts a leaving node.
+//! Lock-outs are decided during an audit. They are stored on the partition's *custodians* (its owners and first
+//! fallbacks) and on a majority of the Paxos acceptors. A node that missed the audit may become a custodian in a later
+//! layout, so it *refreshes* its table of departed nodes from the acceptors before it trusts a leaving node.
 
 mod replacements;
 
@@ -158,8 +157,8 @@ async fn bar_rejoins(host: &impl Host, mut nodes: Vec<NodeId>) -> Result<(), Fai
 /// Exchanges settings with a majority of a layout's acceptors, and fails if it or a later layout is sealed.
 async fn check_unsealed(host: &impl Host, layout: &Layout, outcome: &str) -> Result<(), Failure> {
     let (peers, need) = (host.fork(), majority(layout.electors.len(), 0));
-    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-    let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_settings(&peers, member, None)).collect();
+    let exchanges: FuturesUnordered<_> =
+        layout.acceptors().map(|member| exchange_settings(&peers, member, None)).collect();
     let problem = if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await < need {
         "most acceptors are not responding"
     } else if sealed_epoch(&host.state().settings.get()) >= layout.epoch {
@@ -167,7 +166,7 @@ async fn check_unsealed(host: &impl Host, layout: &Layout, outcome: &str) -> Res
     } else {
         return Ok(());
     };
-    Err(Failure::with_message(ErrorCode::Unavailable, format!("{problem}; {outcome}. Try again")))
+    Err(Failure::new(ErrorCode::Unavailable, format!("{problem}; {outcome}. Try again")))
 }
 
 /// Stores lock-outs unless they race with a rejoin.
@@ -192,7 +191,7 @@ pub fn admits(
 ) -> bool {
     let is_leaving = |layout: &Layout| {
         let known = index.and_then(|index| layout.member(index)).filter(|member| member.id == id);
-        known.or_else(|| layout.member(layout.index_of(id)?)).is_some_and(|it| it.state == MemberState::Leaving)
+        known.or_else(|| layout.member_with_id(id)).is_some_and(|it| it.state == MemberState::Leaving)
     };
     if !is_leaving(layout) {
         return true;
@@ -287,8 +286,7 @@ fn has_leaving(layout: &Layout) -> bool {
 /// Exchanges departures with a majority of a layout's acceptors. Returns whether it did.
 pub(crate) async fn exchange_with_acceptors(host: &impl Host, layout: &Layout) -> bool {
     let (peers, need) = (host.fork(), majority(layout.electors.len(), 0));
-    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-    let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_departures(&peers, member)).collect();
+    let exchanges: FuturesUnordered<_> = layout.acceptors().map(|member| exchange_departures(&peers, member)).collect();
     exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await == need
 }
 

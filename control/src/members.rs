@@ -63,8 +63,7 @@ impl Members {
     }
 
     pub fn name_of(&self, node: NodeId) -> &str {
-        let member = self.layout().index_of(node).and_then(|index| self.layout().member(index));
-        member.map_or("?", |member| &member.name)
+        self.layout().member_with_id(node).map_or("?", |member| &member.name)
     }
 }
 

@@ -31,6 +31,7 @@ mod tasks;
 mod tests;
 
 use std::{
+    borrow::Cow,
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
@@ -103,6 +104,7 @@ pub struct Replicator<H> {
 }
 
 /// This node's state for another region.
+#[derive(Default)]
 struct Link {
     region: RegionId,
     queue: RefCell<Queue>,
@@ -184,17 +186,9 @@ impl<H: Host> Replicator<H> {
         let link = Rc::new(Link {
             region,
             queue: RefCell::new(Queue::new(self.config.queue_bytes_max)),
-            ready: Signal::default(),
             sync: RefCell::new(SyncState::new(self.host.now())),
-            token: Cell::new(0),
-            round_trip_ms: Cell::new(0),
-            clock: Cell::new(None),
             error: RefCell::new(Some("connecting".into())),
-            shared_error: RefCell::default(),
-            sent_records: Cell::new(0),
-            synced_records: Cell::new(0),
-            is_verified: Cell::new(false),
-            has_traffic: Cell::new(false),
+            ..Link::default()
         });
         self.links.borrow_mut().insert(region, Rc::clone(&link));
         let this = Rc::clone(self);
@@ -243,8 +237,8 @@ impl<H: Host> Replicator<H> {
     }
 }
 
-fn unavailable(message: impl Into<String>) -> Failure {
-    Failure::with_message(ErrorCode::Unavailable, message.into())
+fn unavailable(message: impl Into<Cow<'static, str>>) -> Failure {
+    Failure::new(ErrorCode::Unavailable, message)
 }
 
 fn unexpected() -> Failure {

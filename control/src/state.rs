@@ -243,7 +243,7 @@ pub trait ClusterState: TableStore + Sized {
     /// asked for the replacement. Blocks.
     fn follow_departures(&self, before: &Layout, layout: &Layout) {
         let staged = self.staged().map(|staged| staged.pending(before)).unwrap_or_default();
-        let state = |id: NodeId| layout.index_of(id).and_then(|at| layout.member(at)).map(|member| member.state);
+        let state = |id: NodeId| layout.member_with_id(id).map(|member| member.state);
         let replaced = staged.iter().filter_map(|change| match change {
             Change::Replace { old, new } => {
                 let is_done = state(*new) == Some(MemberState::Active) && state(*old) == Some(MemberState::Leaving);
@@ -277,7 +277,7 @@ pub trait ClusterState: TableStore + Sized {
     /// Fails unless a node was replaced, and is not known to be rejoining.
     fn check_lock_out(&self, node: NodeId, staged: &StagedChanges) -> Result<(), Failure> {
         if !matches!(self.departure_of(node), Some(Departure::Replaced | Departure::Rejected)) {
-            return Err(Failure::with_message(
+            return Err(Failure::new(
                 ErrorCode::InvalidRequest,
                 format!("this node has no record that node {node} was replaced; nothing was done"),
             ));
@@ -328,7 +328,7 @@ pub trait ClusterState: TableStore + Sized {
         let message = format!(
             "{feature} need cluster version {version}, but the cluster has version {current}; nothing was done. {advice}"
         );
-        Err(Failure::with_message(code, message))
+        Err(Failure::new(code, message))
     }
 
     /// The members that must support a cluster version. One that has left or was replaced may return to hand over its
@@ -405,7 +405,7 @@ pub fn staging_digest(changes: &[u8], departures: &[u8]) -> u64 {
 
 /// The error when a node's staged changes can't be read.
 pub fn staging_failure(whose: &str, error: &impl fmt::Display) -> Failure {
-    Failure::with_message(ErrorCode::Internal, format!("the staged changes of {whose} can't be read: {error}"))
+    Failure::new(ErrorCode::Internal, format!("the staged changes of {whose} can't be read: {error}"))
 }
 
 /// Applies all of `edit` or nothing. `outcome` is appended to a storage error.
@@ -418,7 +418,7 @@ fn edit_staged(
     edit(&mut staged.draft)?;
     staged.commit(node).map_err(|error| {
         let message = format!("could not persist the staged changes on this node: {error}{outcome}");
-        Failure::with_message(ErrorCode::Internal, message)
+        Failure::new(ErrorCode::Internal, message)
     })?;
     Ok(staged.draft)
 }
@@ -431,13 +431,13 @@ fn edit_departures<T>(
     edit(&mut departures.draft);
     departures.commit(node).map_err(|error| {
         let message = format!("could not persist the list of departed nodes: {error}; nothing was recorded. Try again");
-        Failure { retryable: true, ..Failure::with_message(ErrorCode::Internal, message) }
+        Failure { retryable: true, ..Failure::new(ErrorCode::Internal, message) }
     })?;
     Ok(departures.draft)
 }
 
 fn invalid_change(error: &StagingError) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{error}; nothing was staged"))
+    Failure::new(ErrorCode::InvalidRequest, format!("{error}; nothing was staged"))
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ async fn survey_latest(host: &impl Host) -> Result<MemberReports, Failure> {
         }
     }
     let message = "this node does not have the latest layout yet; nothing was changed. Try again";
-    Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) })
+    Err(Failure::new(ErrorCode::Unavailable, message))
 }
 
 /// Returns the failures.
@@ -108,7 +108,7 @@ async fn exchange_with_all(host: &impl Host, prepare: Option<ClusterVersion>) ->
 
 fn too_old(state: &UpgradeState, version: ClusterVersion) -> Failure {
     let who = state.who_runs_what(|versions| versions.supported < version);
-    Failure::with_message(
+    Failure::new(
         ErrorCode::Unsupported,
         format!("{NEEDS_ALL}, but {who}; nothing was changed. Upgrade every node first"),
     )
@@ -121,5 +121,5 @@ fn absent(names: &[String]) -> Failure {
         subject(names, "does", "do"),
         list(names)
     );
-    Failure::with_message(ErrorCode::Unavailable, message)
+    Failure::new(ErrorCode::Unavailable, message)
 }

@@ -157,8 +157,7 @@ impl Acceptor {
         if self.has_lost_promises {
             return Some(AcceptorReply::Failed(AcceptorError::PromisesLost));
         }
-        let mut acceptors = newest.electors.iter().filter_map(|&acceptor| newest.member(acceptor));
-        let is_acceptor = acceptors.any(|acceptor| acceptor.id == me);
+        let is_acceptor = newest.acceptors().any(|acceptor| acceptor.id == me);
         (!is_acceptor).then_some(AcceptorReply::Failed(AcceptorError::NotAcceptor))
     }
 }

@@ -151,7 +151,7 @@ type ActionOutcome = Result<Option<Decision>, Wait>;
 
 /// The node that runs the autopilot: the first acceptor that is up. Other nodes need not collect reports.
 pub fn leader(layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<&Member> {
-    acceptors(layout).find(|member| is_up(member.id))
+    layout.acceptors().find(|member| is_up(member.id))
 }
 
 /// How many of `nodes` may be down without it being worth waiting for all of them. In a large ring, some always are.
@@ -407,7 +407,7 @@ impl<'a> Observation<'a> {
     /// Whether a majority of the acceptors can't reach a node that did not answer this one.
     fn is_down_for_majority(&self, node: NodeId) -> bool {
         let agrees = |id| id == self.me || self.reports.get(&id).is_some_and(|its| its.unreachable.contains(&node));
-        let witnesses = acceptors(self.layout()).filter(|acceptor| agrees(acceptor.id)).count();
+        let witnesses = self.layout().acceptors().filter(|acceptor| agrees(acceptor.id)).count();
         witnesses * 2 > self.layout().electors.len() || bug::is_on(Bug::RemovesOnOwnSuspicion)
     }
 
@@ -433,14 +433,6 @@ impl Timers {
 /// How many nodes may be down at once and still count as dead, and how many may be removed in a day.
 fn dead_max(layout: &Layout) -> usize {
     routinely_down(active(layout).count()).max(1)
-}
-
-fn acceptors(layout: &Layout) -> impl Iterator<Item = &Member> {
-    layout.electors.iter().filter_map(|index| layout.member(*index))
-}
-
-fn member(layout: &Layout, node: NodeId) -> Option<&Member> {
-    layout.member(layout.index_of(node)?)
 }
 
 fn names<'m>(members: impl IntoIterator<Item = &'m Member>) -> Vec<String> {

@@ -327,7 +327,7 @@ pub fn top(fields: &[(Bytes, Bytes)], count: usize) -> Vec<(&Bytes, i64)> {
 pub fn wrong_kind(found: Option<Kind>, wanted: Kind) -> Failure {
     let found = found.map_or_else(|| "plain value".into(), |kind| kind.to_string());
     let message = format!("wrong type: the key holds a {found}, not a {wanted}; nothing was done. Use another key");
-    Failure::with_message(ErrorCode::InvalidRequest, message)
+    Failure::new(ErrorCode::InvalidRequest, message)
 }
 
 fn integer(json: &[u8]) -> Option<i64> {

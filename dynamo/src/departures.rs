@@ -71,7 +71,7 @@ impl Departures {
         }
         let is_next = layout.epoch == self.epoch + 1;
         self.nodes.retain(|node, departure| {
-            let member = layout.index_of(*node).and_then(|at| layout.member(at));
+            let member = layout.member_with_id(*node);
             match (member.map(|member| member.state), *departure) {
                 (Some(_), Departure::Rejected) => true,
                 (Some(_), _) if self.lock_outs.get(node).is_some_and(LockOut::has_begun) => true,

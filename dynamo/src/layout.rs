@@ -241,6 +241,14 @@ impl Layout {
         self.members.iter().position(|member| member.id == id).and_then(|at| u16::try_from(at).ok()).map(NodeIndex)
     }
 
+    pub fn member_with_id(&self, id: NodeId) -> Option<&Member> {
+        self.member(self.index_of(id)?)
+    }
+
+    pub fn acceptors(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.electors.iter().filter_map(|index| self.member(*index))
+    }
+
     /// Whether this layout shows that a partition had its present owners at an epoch.
     pub fn has_same_owners_at(&self, partition: u32, epoch: u64) -> bool {
         (self.spans.of(partition).since..=self.epoch).contains(&epoch)

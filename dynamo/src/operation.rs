@@ -65,7 +65,7 @@ impl Address {
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {
         let code = if error.is_too_large() { ErrorCode::TooLarge } else { ErrorCode::InvalidRequest };
-        Self::with_message(code, alloc::format!("{error}; nothing was done"))
+        Self::new(code, alloc::format!("{error}; nothing was done"))
     }
 }
 
@@ -322,8 +322,7 @@ mod tests {
     #[test]
     fn a_failure_after_another_attempt_denies_nothing() {
         for denial in ["nothing was written", "nothing was done here", "nothing was done"] {
-            let failure =
-                Failure::with_message(ErrorCode::Unavailable, alloc::format!("too few nodes; {denial}, try again"));
+            let failure = Failure::new(ErrorCode::Unavailable, alloc::format!("too few nodes; {denial}, try again"));
             let doubtful = failure.after_another();
             assert!(doubtful.maybe_applied && !doubtful.message.contains("nothing was"), "{}", doubtful.message);
             assert_eq!(

@@ -12,6 +12,7 @@
 //! partition's hints, that means all partitions.
 
 use alloc::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     string::String,
     sync::Arc,
@@ -261,7 +262,7 @@ pub fn admits_sender(
 pub fn refusal() -> Failure {
     let message = "the write was delayed past a reaping audit, or its sender is no longer a member of the ring; nothing \
                    was stored";
-    Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) }
+    Failure::new(ErrorCode::Unavailable, message)
 }
 
 impl Tally {
@@ -308,8 +309,8 @@ impl Answer {
     }
 }
 
-fn unavailable(message: impl Into<String>) -> Failure {
-    Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, message.into()) }
+fn unavailable(message: impl Into<Cow<'static, str>>) -> Failure {
+    Failure::new(ErrorCode::Unavailable, message)
 }
 
 #[cfg(test)]

@@ -107,6 +107,24 @@ enum Key {
     PartitionBits,
 }
 
+impl Key {
+    /// `None` for an undo, which is stored as the absence of a change.
+    fn of(change: &Change) -> Option<Self> {
+        Some(match change {
+            Change::Join(Member { id: node, .. }) | Change::Leave(node) => Self::Membership(*node),
+            Change::Replace { new, .. } => Self::Replaces(*new),
+            Change::Lost(node) => Self::Loss(*node),
+            Change::Reweight { node, .. } => Self::Weight(*node),
+            Change::Zone { node, .. } => Self::Zone(*node),
+            Change::Addresses { node, .. } => Self::Addresses(*node),
+            Change::Bucket { name, .. } => Self::Bucket(name.clone()),
+            Change::Replicas(_) => Self::Replicas,
+            Change::PartitionBits(_) => Self::PartitionBits,
+            Change::Undo(_) => return None,
+        })
+    }
+}
+
 /// The latest entry about something.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StagedEntry {
@@ -136,30 +154,15 @@ impl StagedChanges {
     /// do not fit the current one.
     pub fn stage(&mut self, change: Change, timestamp: Timestamp) -> Result<(), StagingError> {
         change.check()?;
-        match change {
-            Change::Undo(subject) => self.undo(&subject, timestamp),
-            Change::Join(member) => self.put(Key::Membership(member.id), timestamp, Some(Change::Join(member))),
-            Change::Leave(node) => self.put(Key::Membership(node), timestamp, Some(Change::Leave(node))),
-            Change::Replace { old, new } => {
-                self.put(Key::Replaces(new), timestamp, Some(Change::Replace { old, new }));
-                self.put(Key::Membership(old), timestamp, Some(Change::Leave(old)));
+        match &change {
+            Change::Undo(subject) => self.undo(subject, timestamp),
+            Change::Replace { old, .. } | Change::Lost(old) => {
+                self.put(Key::Membership(*old), timestamp, Some(Change::Leave(*old)))
             }
-            Change::Lost(node) => {
-                self.put(Key::Loss(node), timestamp, Some(Change::Lost(node)));
-                self.put(Key::Membership(node), timestamp, Some(Change::Leave(node)));
-            }
-            Change::Reweight { node, weight } => {
-                self.put(Key::Weight(node), timestamp, Some(Change::Reweight { node, weight }));
-            }
-            Change::Zone { node, zone } => self.put(Key::Zone(node), timestamp, Some(Change::Zone { node, zone })),
-            Change::Addresses { node, addresses } => {
-                self.put(Key::Addresses(node), timestamp, Some(Change::Addresses { node, addresses }));
-            }
-            Change::Bucket { name, properties } => {
-                self.put(Key::Bucket(name.clone()), timestamp, Some(Change::Bucket { name, properties }));
-            }
-            Change::Replicas(replicas) => self.put(Key::Replicas, timestamp, Some(Change::Replicas(replicas))),
-            Change::PartitionBits(bits) => self.put(Key::PartitionBits, timestamp, Some(Change::PartitionBits(bits))),
+            _ => {}
+        }
+        if let Some(key) = Key::of(&change) {
+            self.put(key, timestamp, Some(change));
         }
         self.drop_oldest();
         Ok(())

@@ -102,11 +102,11 @@ pub const CONTEXT_BYTES_MAX: usize = 8 * 1024;
 pub const TEXT_BYTES_MAX: usize = 1024;
 
 fn malformed(field: &'static str, problem: impl Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{field}: malformed ({problem}); nothing was done"))
+    Failure::new(ErrorCode::InvalidRequest, format!("{field}: malformed ({problem}); nothing was done"))
 }
 
 fn invalid(field: &'static str, problem: impl Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{field}: {problem}; nothing was done"))
+    Failure::new(ErrorCode::InvalidRequest, format!("{field}: {problem}; nothing was done"))
 }
 
 fn check_limit(field: &'static str, limit: usize, got: usize, unit: &'static str) -> Result<(), Failure> {
@@ -114,7 +114,7 @@ fn check_limit(field: &'static str, limit: usize, got: usize, unit: &'static str
 }
 
 fn too_large(field: &'static str, limit: usize, got: usize, unit: &'static str) -> Failure {
-    Failure::with_message(
+    Failure::new(
         ErrorCode::TooLarge,
         format!("{field}: {got} {unit}, but at most {limit} are allowed; nothing was done"),
     )

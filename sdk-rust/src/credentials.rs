@@ -61,7 +61,7 @@ impl Credentials {
             "{address}: the token was not sent, because the connection has no TLS and is not on loopback. Set tls_ca, \
              or add insecure=true to the URL if the cluster has no TLS: quorate://{address}?insecure=true"
         );
-        Err(Error::from_failure(Failure::with_message(ErrorCode::Unauthenticated, message)))
+        Err(Error::from_failure(Failure::new(ErrorCode::Unauthenticated, message)))
     }
 
     /// Returns the current access token; empty if there is none.

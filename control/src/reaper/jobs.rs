@@ -1,6 +1,5 @@
-//! The tombstone-purging work that every node does. It executes this node's steps of each *audit*, the cluster-wide
-//! check that precedes purging. While audits can't complete, it *strips* expired values, which replaces them with
-//! tombstones to free their space.
+//! The tombstone-purging work that every node does. It executes this node's steps of each audit. While audits can't
+//! complete, it *strips* expired values, which replaces them with tombstones to free their space.
 
 use std::{sync::Arc, time::Duration};
 

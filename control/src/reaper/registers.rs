@@ -1,6 +1,5 @@
-//! Cleans up strong (linearizable) keys by running Paxos rounds on them, which need only a majority. A round replaces
-//! an expired value with a tombstone, or supersedes an abandoned Paxos promise that would keep the key from being
-//! purged.
+//! Cleans up strong keys by running Paxos rounds on them, which need only a majority. A round replaces an expired value
+//! with a tombstone, or supersedes an abandoned Paxos promise that would keep the key from being purged.
 
 use std::{mem, time::Duration};
 

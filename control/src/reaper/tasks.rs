@@ -107,7 +107,7 @@ async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, 
                 Some(member) if member.id == host.id() => answer(host, request).await,
                 Some(member) if host.is_skipped(member.id) => {
                     let message = format!("node {} is down; the request was not sent", member.name);
-                    Err(Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
+                    Err(Failure::new(ErrorCode::Unavailable, message))
                 }
                 Some(member) => host.reap(member, &request).await,
                 None => Err(Failure::new(ErrorCode::StaleView, "the node is not in the ring")),
@@ -119,8 +119,8 @@ async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, 
 
 /// Succeeds only if no successor of the layout was decided before the call.
 pub async fn check_newest(host: &impl Host, layout: &Layout) -> Result<(), Failure> {
-    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-    let mut votes: FuturesUnordered<_> = acceptors.map(|to| has_accepted_nothing(host, to, layout.epoch + 1)).collect();
+    let mut votes: FuturesUnordered<_> =
+        layout.acceptors().map(|to| has_accepted_nothing(host, to, layout.epoch + 1)).collect();
     let mut count = 0;
     while let Some(vote) = votes.next().await {
         count += usize::from(vote);

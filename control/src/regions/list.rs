@@ -202,7 +202,7 @@ impl RingInfo {
             id: layout.cluster,
             epoch: layout.epoch,
             replicas: layout.replicas,
-            acceptors: layout.electors.iter().filter_map(|node| layout.member(*node)).map(|member| member.id).collect(),
+            acceptors: layout.acceptors().map(|member| member.id).collect(),
             addresses: active.step_by(stride).filter_map(|member| member.addresses.first().cloned()).collect(),
         }
     }

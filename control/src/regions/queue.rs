@@ -22,7 +22,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// The maximum number of batches in flight: enough for a round trip of 640 ms at the rate at which they are sent.
 const WINDOW_BATCHES: usize = 64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Queue {
     bytes_max: usize,
     /// The total size of the waiting entries and those in flight.
@@ -49,16 +49,7 @@ pub(super) struct Entry {
 
 impl Queue {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            bytes_max,
-            bytes: 0,
-            waiting: BTreeMap::new(),
-            serials: BTreeMap::new(),
-            in_flight: BTreeMap::new(),
-            in_flight_bytes: 0,
-            next_serial: 0,
-            discarded_below: 0,
-        }
+        Self { bytes_max, ..Self::default() }
     }
 
     /// Returns whether the record was queued.

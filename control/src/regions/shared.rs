@@ -67,7 +67,7 @@ impl<H: Host> Replicator<H> {
             }
             if current != before && current != after {
                 let message = format!("the properties of {name} were changed concurrently; nothing was done");
-                return Err(Failure::with_message(ErrorCode::Conflict, message));
+                return Err(Failure::new(ErrorCode::Conflict, message));
             }
             // The other regions made the bucket strong first, and copy the remaining properties. Repeating the change
             // only confirms it.

@@ -31,7 +31,7 @@ const FETCHES_MAX: usize = 4;
 /// The pause after a failure doubles up to this many ticks.
 const BACKOFF_TICKS_MAX: u64 = 16;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SyncState {
     pub(super) started: Tick,
     /// The last completed pull of each partition.
@@ -71,8 +71,7 @@ struct Differences {
 
 impl SyncState {
     pub(super) fn new(started: Tick) -> Self {
-        let (passes, dirty, down) = Default::default();
-        Self { started, passes, dirty, marks: 0, down, epoch: 0, floor_clock: 0, error: None }
+        Self { started, ..Self::default() }
     }
 
     pub(super) fn mark_dirty(&mut self, range: TreePath) {

@@ -3,7 +3,7 @@
 //! requests that wait at one node are committed together, in one epoch.
 
 use std::sync::{
-    Arc, MutexGuard, OnceLock, PoisonError, Weak,
+    Arc, MutexGuard, OnceLock, Weak,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -26,6 +26,7 @@ use crate::{
     ClusterState, Host,
     state::{BucketQueue, BucketRequest},
     survey::{MemberReports, catch_up, collect_reports_from},
+    sync::lock,
 };
 
 /// The maximum number of attempts to propose a bucket's properties when other changes win the epoch. Each lost attempt
@@ -58,7 +59,7 @@ pub async fn set_bucket(host: &impl Host, change: SetBucket, author: &str) -> Re
         return Err(failure);
     }
     let message = "the change was proposed together with others, and may have been committed; it is safe to retry";
-    Err(Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) })
+    Err(Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) })
 }
 
 async fn commit(host: &impl Host, request: &Arc<BucketRequest>) -> Result<CommitResult, Failure> {
@@ -113,7 +114,7 @@ async fn commit(host: &impl Host, request: &Arc<BucketRequest>) -> Result<Commit
         }
     }
     let message = "repeatedly preempted by other ring changes; nothing was done. Try again";
-    Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) })
+    Err(Failure::new(ErrorCode::Unavailable, message))
 }
 
 async fn plan_batch(
@@ -161,7 +162,7 @@ impl BucketQueue {
 
     /// The requests whose callers still wait.
     fn requests(&self) -> MutexGuard<'_, Vec<Weak<BucketRequest>>> {
-        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = lock(&self.requests);
         requests.retain(|request| request.strong_count() > 0);
         requests
     }
@@ -177,7 +178,7 @@ impl BucketRequest {
         }
         if current != *before {
             let message = format!("the properties of {name} were changed concurrently; nothing was done");
-            return Err(Failure::with_message(ErrorCode::Conflict, message));
+            return Err(Failure::new(ErrorCode::Conflict, message));
         }
         // A reset discards the staged change instead: it ends a drop, whose keys are already deleted.
         let is_staged = pending.iter().any(|it| matches!(it, Change::Bucket { name: other, .. } if other == name));

@@ -66,8 +66,8 @@ pub async fn commit(host: &impl Host, commit: CommitRequest) -> Result<CommitRes
     if !commit.accept_loss {
         check_rejoining(host, &survey, &layout, &plan.layout).await?;
     }
-    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-    let has_majority = 2 * acceptors.filter(|member| survey.has_answered(member.id)).count() > layout.electors.len();
+    let has_majority =
+        2 * layout.acceptors().filter(|member| survey.has_answered(member.id)).count() > layout.electors.len();
     let decided = match commit.without_acceptors && !has_majority {
         true => decide_alone(host, &survey, &layout, &plan.layout).await?,
         false => decide(host, layout, &plan.layout).await?,
@@ -105,7 +105,7 @@ async fn decide_alone(
     let first = old.members.iter().find(|it| it.state == MemberState::Active && survey.has_answered(it.id));
     if first.is_none_or(|first| first.id != host.id()) || survey.epoch().max(host.ring().epoch()) != old.epoch {
         let message = "only the first remaining node can recover the ring, from the latest layout; nothing was done";
-        return Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) });
+        return Err(Failure::new(ErrorCode::Unavailable, message));
     }
     let layout = new.clone();
     host.blocking(move |host| host.apply_layout(layout)).await.map_err(Failure::after_another)?;
@@ -162,13 +162,11 @@ pub(crate) async fn decide(host: &impl Host, layout: Arc<Layout>, next: &Layout)
             let is_other = plan_hash(&layout, &decided) != plan_hash(&layout, next);
             Ok(conclude(host, &decided, is_other).await)
         }
-        unknown @ ProposalOutcome::Unknown => Err(Failure {
-            retryable: true,
-            maybe_applied: true,
-            ..Failure::with_message(ErrorCode::QuorumTimeout, unknown.to_string())
-        }),
+        unknown @ ProposalOutcome::Unknown => {
+            Err(Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, unknown.to_string()) })
+        }
         undecided @ ProposalOutcome::Undecided { .. } => {
-            Err(Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, undecided.to_string()) })
+            Err(Failure::new(ErrorCode::Unavailable, undecided.to_string()))
         }
     }
 }
@@ -224,5 +222,5 @@ pub(super) fn decision(host: &impl Host, decided: &Layout, is_conflict: bool) ->
 }
 
 pub(super) fn refused(message: String) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, message)
+    Failure::new(ErrorCode::InvalidRequest, message)
 }

@@ -64,8 +64,7 @@ pub fn describe_departure(node: NodeId, departures: &Departures) -> String {
 }
 
 fn is_leaving(node: NodeId, layout: &Layout) -> bool {
-    let member = layout.index_of(node).and_then(|index| layout.member(index));
-    member.is_some_and(|member| member.state == MemberState::Leaving)
+    layout.member_with_id(node).is_some_and(|member| member.state == MemberState::Leaving)
 }
 
 /// Whether this node has departed. A task may miss the layout in which the node was active again, but that layout drops

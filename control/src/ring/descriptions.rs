@@ -104,12 +104,7 @@ fn changed(before: &Member, after: &Member, words: &mut Vec<String>) {
 }
 
 fn acceptor_names(layout: &Layout) -> Vec<&str> {
-    let mut names: Vec<&str> = layout
-        .electors
-        .iter()
-        .filter_map(|acceptor| layout.member(*acceptor))
-        .map(|member| member.name.as_str())
-        .collect();
+    let mut names: Vec<&str> = layout.acceptors().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     names
 }

@@ -123,13 +123,12 @@ async fn exchange_with_majority(
     which: &str,
     has_lock_outs: bool,
 ) -> Result<(), Failure> {
-    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
     // Only a sealed acceptor's departures count: any other can still take part in an audit.
     let exchange = async |member| {
         exchange_settings(host, member, None).await?;
         if has_lock_outs { lock_out::exchange_departures(host, member).await } else { Ok(()) }
     };
-    let exchanges: FuturesUnordered<_> = acceptors.map(exchange).collect();
+    let exchanges: FuturesUnordered<_> = layout.acceptors().map(exchange).collect();
     let need = majority(layout.electors.len(), 0);
     if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await == need {
         return Ok(());
@@ -138,5 +137,5 @@ async fn exchange_with_majority(
         "this change is possible only while a majority of the {which} acceptors responds; nothing was committed. \
          Check that they are running and reachable, then plan again"
     );
-    Err(Failure::with_message(ErrorCode::Unavailable, message))
+    Err(Failure::new(ErrorCode::Unavailable, message))
 }

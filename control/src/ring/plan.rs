@@ -86,7 +86,7 @@ fn large_store_bytes(survey: &MemberReports) -> Option<u64> {
 
 /// The error for a commit when there is no plan.
 pub(super) fn no_plan(error: &PlanError) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, error.to_string())
+    Failure::new(ErrorCode::InvalidRequest, error.to_string())
 }
 
 async fn report(host: &impl Host, ring: &Arc<Ring>, survey: &MemberReports, plan: Plan) -> PlanReport {
@@ -194,7 +194,7 @@ fn warnings(old: &Layout, survey: &MemberReports, layout: &Layout, unreachable: 
         }
     }
     let silent_acceptors = |layout: &Layout| -> Option<String> {
-        let acceptors = layout.electors.iter().filter_map(|acceptor| layout.member(*acceptor));
+        let acceptors = layout.acceptors();
         let names: Vec<&str> = acceptors.filter(|member| silent(member)).map(|member| member.name.as_str()).collect();
         (names.len() * 2 >= layout.electors.len()).then(|| names.join(", "))
     };

@@ -44,7 +44,7 @@ pub(crate) async fn propose(
     let mut proposer =
         Proposer::new(host.now(), deadline, host.id(), Arc::clone(&parent), layout, host.random(), &mut effects)
             .map_err(|error| {
-                Failure::with_message(ErrorCode::InvalidRequest, format!("{error}; nothing was done. Run plan again"))
+                Failure::new(ErrorCode::InvalidRequest, format!("{error}; nothing was done. Run plan again"))
             })?;
     let mut asked = Asked::new();
     loop {

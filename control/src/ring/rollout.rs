@@ -38,7 +38,7 @@ pub async fn confirm_commit(host: &impl Host, decision: &CommitResult) -> Result
     let (ring, epoch) = (host.ring(), decision.epoch);
     let Some((before, after)) = ring.layout(epoch.saturating_sub(1)).zip(ring.layout(epoch)) else {
         let message = format!("epoch {epoch} is committed, but this node could not apply it yet; try another node");
-        let failure = Failure::with_message(ErrorCode::Unavailable, message);
+        let failure = Failure::new(ErrorCode::Unavailable, message);
         return Err(Failure { retryable: true, maybe_applied: true, ..failure });
     };
     if before.buckets == after.buckets {
@@ -100,5 +100,5 @@ pub async fn confirm(host: &impl Host, epoch: u64, strong: Option<&str>) -> Resu
          writes under the previous rule, and those writes can be lost. Do not rely on the bucket until `quorate \
          bucket set {bucket} --conflict-rule strong` succeeds, which requires every member to respond or be removed"
     );
-    Err(Failure { retryable: false, maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
+    Err(Failure { retryable: false, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) })
 }

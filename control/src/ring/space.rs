@@ -17,7 +17,7 @@ use crate::survey::MemberReports;
 
 /// The size of a partition replica, and the disk space of each node.
 #[derive(Debug)]
-pub(super) struct SpaceEstimate {
+pub(super) struct SpaceEstimate<'r> {
     /// The total record bytes of all partition replicas on the nodes that responded.
     bytes: u64,
     /// The disk overhead of records: bytes of pages, and bytes of the records in them, on the nodes that reported both.
@@ -25,21 +25,17 @@ pub(super) struct SpaceEstimate {
     /// The number of those replicas, counted in the plan's partitions.
     copies: u64,
     /// What each node reported about its store.
-    nodes: BTreeMap<NodeId, NodeSpace>,
+    nodes: BTreeMap<NodeId, &'r StageReply>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct NodeSpace {
-    used_bytes: u64,
-    capacity_bytes: u64,
-    /// The size of the node's records. It will grow if partitions are still moving to the node.
-    records_bytes: u64,
-    is_moving: bool,
-}
-
-impl SpaceEstimate {
+impl<'r> SpaceEstimate<'r> {
     /// Builds the estimate from the reports of members and new nodes, for a plan that follows `old`.
-    pub(super) fn new(old: &Layout, survey: &MemberReports, newcomers: &[(NodeId, StageReply)], plan: &Plan) -> Self {
+    pub(super) fn new(
+        old: &Layout,
+        survey: &'r MemberReports,
+        newcomers: &'r [(NodeId, StageReply)],
+        plan: &Plan,
+    ) -> Self {
         let mut answered = vec![false; old.members.len()];
         for index in survey.answers.iter().filter_map(|(id, _)| old.index_of(*id)) {
             answered[usize::from(index.0)] = true;
@@ -54,7 +50,7 @@ impl SpaceEstimate {
             bytes: survey.bytes(),
             pages: (sum(|answer| answer.used_bytes), sum(|answer| answer.bytes)),
             copies: (held as u64) << doublings,
-            nodes: all.map(|(id, answer)| (*id, NodeSpace::of(answer))).collect(),
+            nodes: all.map(|(id, answer)| (*id, answer)).collect(),
         }
     }
 
@@ -74,24 +70,13 @@ impl SpaceEstimate {
         let warnings = nodes.filter_map(|(member, node)| {
             let space = self.nodes.get(&member.id)?;
             // Include the data that an earlier change is still moving to the node.
-            let owed = if space.is_moving { self.records(u64::from(node.partitions)) } else { 0 };
-            let incoming = self.records(u64::from(node.gained)).max(owed.saturating_sub(space.records_bytes));
+            let owed = if space.unstable > 0 { self.records(u64::from(node.partitions)) } else { 0 };
+            let incoming = self.records(u64::from(node.gained)).max(owed.saturating_sub(space.bytes));
             // Add the overhead of Merkle trees, partition statuses and half-empty pages.
             let pages = share(self.pages.0.max(self.pages.1), incoming, self.pages.1);
             if pages > 0 { space_warning(&member.name, pages, space.used_bytes, space.capacity_bytes) } else { None }
         });
         warnings.collect()
-    }
-}
-
-impl NodeSpace {
-    fn of(answer: &StageReply) -> Self {
-        Self {
-            used_bytes: answer.used_bytes,
-            capacity_bytes: answer.capacity_bytes,
-            records_bytes: answer.bytes,
-            is_moving: answer.unstable > 0,
-        }
     }
 }
 

@@ -165,7 +165,7 @@ impl ReapState {
         if runs.len() >= RUNS_MAX {
             let message =
                 format!("{RUNS_MAX} reaping requests are waiting on this node; nothing was done, try again later");
-            return Err(Failure::with_message(ErrorCode::Overloaded, message));
+            return Err(Failure::new(ErrorCode::Overloaded, message));
         }
         runs.push_back((run, scope));
         self.run_requested.notify_one();

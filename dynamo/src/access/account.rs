@@ -155,7 +155,6 @@ impl Account {
             }
             return;
         }
-        self.since = self.since.max(other.since);
         if self.limits.timestamp < other.limits.timestamp {
             self.limits = other.limits.clone();
         }

@@ -3,7 +3,7 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use super::{Observation, Policy, Wait, acceptors, active, names, requests::Requests};
+use super::{Observation, Policy, Wait, active, names, requests::Requests};
 use crate::{
     bug::{self, Bug},
     ident::NodeId,
@@ -35,7 +35,7 @@ pub(super) fn check_releases(seen: &Observation<'_>) -> Result<(), Wait> {
 }
 
 pub(super) fn check_acceptors(seen: &Observation<'_>, layout: &Layout) -> Result<(), Wait> {
-    let silent = names(acceptors(layout).filter(|acceptor| !seen.answers(acceptor.id)));
+    let silent = names(layout.acceptors().filter(|acceptor| !seen.answers(acceptor.id)));
     if silent.len() * 2 < layout.electors.len() { Ok(()) } else { Err(Wait::NoMajority(silent)) }
 }
 

@@ -7,7 +7,7 @@
 
 use alloc::{string::String, vec::Vec};
 
-use super::{Observation, active, member};
+use super::{Observation, active};
 use crate::{
     layout::{Layout, Member},
     staging::{Change, StagedChanges},
@@ -31,7 +31,9 @@ pub fn nodes_to_probe(layout: &Layout, staged: &StagedChanges) -> Vec<Member> {
     let own = staged.pending(layout).into_iter().filter(|change| is_request(layout, staged, change));
     own.filter_map(|change| match change {
         Change::Join(new) => Some(new),
-        Change::Addresses { node, addresses } => member(layout, node).map(|old| Member { addresses, ..old.clone() }),
+        Change::Addresses { node, addresses } => {
+            layout.member_with_id(node).map(|old| Member { addresses, ..old.clone() })
+        }
         _ => None,
     })
     .collect()
@@ -49,7 +51,7 @@ impl<'a> Requests<'a> {
                 Change::Replace { old, new } if *new == node.id => active(layout).find(|member| member.id == *old),
                 _ => None,
             });
-            match (seen.reports.get(&node.id), member(layout, node.id)) {
+            match (seen.reports.get(&node.id), layout.member_with_id(node.id)) {
                 _ if seen.departures.of(node.id).is_some() => {}
                 (Some(report), Some(_)) if report.address.as_slice() == node.addresses => {
                     requests.addresses.push(Change::Addresses { node: node.id, addresses: node.addresses });

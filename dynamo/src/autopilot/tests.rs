@@ -5,7 +5,7 @@ use alloc::{collections::BTreeMap, format, string::ToString, sync::Arc, vec, vec
 use super::{
     Autopilot, Decision, Entry, Mark, Observation, Policy, ROUND_GAP_MS_MAX, Report, Update, Wait, active, authorship,
     guards::check_plan,
-    is_author, member,
+    is_author,
     stored::{COMMITS_KEPT, REMOVAL_PERIOD_MS, RESERVATION_MS},
 };
 use crate::{
@@ -94,7 +94,7 @@ impl Cluster {
 
     /// No failure detector notices, because the address keeps answering.
     fn wipe(&mut self, old: u16, new: u16) {
-        let former = member(self.ring.newest(), id(old)).unwrap().clone();
+        let former = self.ring.newest().member_with_id(id(old)).unwrap().clone();
         self.reports.remove(&id(old));
         self.up(new);
         self.stage(id(new), Change::Join(Member { id: id(new), name: format!("{}.2", former.name), ..former }));

@@ -2,35 +2,65 @@
 //! and a message for `quorate autopilot status`.
 
 use alloc::{format, string::String, vec::Vec};
-use core::fmt;
 
 use super::guards::DISK_PERCENT_MAX;
 use crate::planner::PlanError;
 
 /// A reason to wait. Nodes are given by name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
+    #[error("the autopilot is off; turn it on with `quorate autopilot set --min-nodes N`")]
     Off,
+    #[error("the autopilot is paused; continue with `quorate autopilot resume`")]
     Paused,
+    #[error("the autopilot runs on {0}")]
     NotLeader(String),
+    #[error("ring changes need a majority of the acceptors; no answer from {}", .0.join(", "))]
     NoMajority(Vec<String>),
+    #[error("another node has a newer layout, which this node has yet to fetch")]
     Behind,
+    #[error("an operator has staged changes ({0}); see `quorate ring plan`, then commit or clear them")]
     OperatorChanges(usize),
+    #[error("nodes run different releases ({}); finish the upgrade", .0.join(", "))]
     MixedReleases(Vec<String>),
+    #[error("partitions are still moving ({partitions}); see `quorate ring transfers`")]
     Rebalancing { partitions: usize },
+    #[error("{} can join in {}", .nodes.join(", "), duration(*.remaining_ms))]
     JoinDelay { nodes: Vec<String>, remaining_ms: u64 },
+    #[error("no answer at the staged address of {}; other changes are not held up", .0.join(", "))]
     Unconfirmed(Vec<String>),
+    #[error("{0} is not replaced or removed until a majority of the acceptors reports it down")]
     StillReachable(String),
+    #[error("no node leaves while others are down; no answer from {}", .0.join(", "))]
     NodesDown(Vec<String>),
+    #[error("too many nodes are down to remove any ({}); check the network", .0.join(", "))]
     Outage(Vec<String>),
+    #[error(
+        "{0} is down, but is marked for maintenance; if its data is lost, run `quorate node maintenance \
+         {0} --undo`"
+    )]
     Maintenance(String),
+    #[error("{node} is down, and is due for removal in {}", duration(*.remaining_ms))]
     RemovalDelay { node: String, remaining_ms: u64 },
+    #[error("{node} is dead, but the daily limit allows no removal for {}", duration(*.remaining_ms))]
     RemovalLimit { node: String, remaining_ms: u64 },
+    #[error(
+        "the ring would shrink to {remaining} of the {minimum} nodes that min-nodes and the replica count \
+         require; add nodes first"
+    )]
     MinNodes { remaining: usize, minimum: usize },
+    #[error("replicas would span fewer zones; first add a node in {}", .0.join(", "))]
     LosesZone(Vec<String>),
+    #[error("{node} would be about {percent}% full (limit: {DISK_PERCENT_MAX}%); add space or nodes")]
     DiskSpace { node: String, percent: u32 },
+    #[error("partitions would lose a majority of their copies ({partitions}); an operator must decide")]
     DataLoss { partitions: u32 },
+    #[error(
+        "partitions would have no quorum during the change ({partitions}); bring back the nodes that are \
+         down, or see `quorate ring plan` if their data is lost"
+    )]
     Unavailable { partitions: u32 },
+    #[error("the change can't be planned: {0}")]
     NoPlan(PlanError),
 }
 
@@ -61,72 +91,6 @@ impl Wait {
             Self::Unavailable { .. } => "unavailable",
             Self::NoPlan(_) => "no_plan",
         }
-    }
-}
-
-impl fmt::Display for Wait {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&match self {
-            Self::Off => "the autopilot is off; turn it on with `quorate autopilot set --min-nodes N`".into(),
-            Self::Paused => "the autopilot is paused; continue with `quorate autopilot resume`".into(),
-            Self::NotLeader(leader) => format!("the autopilot runs on {leader}"),
-            Self::NoMajority(nodes) => {
-                format!("ring changes need a majority of the acceptors; no answer from {}", nodes.join(", "))
-            }
-            Self::Behind => "another node has a newer layout, which this node has yet to fetch".into(),
-            Self::OperatorChanges(count) => {
-                format!("an operator has staged changes ({count}); see `quorate ring plan`, then commit or clear them")
-            }
-            Self::MixedReleases(releases) => {
-                format!("nodes run different releases ({}); finish the upgrade", releases.join(", "))
-            }
-            Self::Rebalancing { partitions } => {
-                format!("partitions are still moving ({partitions}); see `quorate ring transfers`")
-            }
-            Self::JoinDelay { nodes, remaining_ms } => {
-                format!("{} can join in {}", nodes.join(", "), duration(*remaining_ms))
-            }
-            Self::Unconfirmed(nodes) => {
-                format!("no answer at the staged address of {}; other changes are not held up", nodes.join(", "))
-            }
-            Self::StillReachable(node) => {
-                format!("{node} is not replaced or removed until a majority of the acceptors reports it down")
-            }
-            Self::NodesDown(nodes) => {
-                format!("no node leaves while others are down; no answer from {}", nodes.join(", "))
-            }
-            Self::Outage(nodes) => {
-                format!("too many nodes are down to remove any ({}); check the network", nodes.join(", "))
-            }
-            Self::Maintenance(node) => format!(
-                "{node} is down, but is marked for maintenance; if its data is lost, run `quorate node maintenance \
-                 {node} --undo`"
-            ),
-            Self::RemovalDelay { node, remaining_ms } => {
-                format!("{node} is down, and is due for removal in {}", duration(*remaining_ms))
-            }
-            Self::RemovalLimit { node, remaining_ms } => {
-                format!("{node} is dead, but the daily limit allows no removal for {}", duration(*remaining_ms))
-            }
-            Self::MinNodes { remaining, minimum } => format!(
-                "the ring would shrink to {remaining} of the {minimum} nodes that min-nodes and the replica count \
-                 require; add nodes first"
-            ),
-            Self::LosesZone(zones) => {
-                format!("replicas would span fewer zones; first add a node in {}", zones.join(", "))
-            }
-            Self::DiskSpace { node, percent } => {
-                format!("{node} would be about {percent}% full (limit: {DISK_PERCENT_MAX}%); add space or nodes")
-            }
-            Self::DataLoss { partitions } => {
-                format!("partitions would lose a majority of their copies ({partitions}); an operator must decide")
-            }
-            Self::Unavailable { partitions } => format!(
-                "partitions would have no quorum during the change ({partitions}); bring back the nodes that are \
-                 down, or see `quorate ring plan` if their data is lost"
-            ),
-            Self::NoPlan(error) => format!("the change can't be planned: {error}"),
-        })
     }
 }
 

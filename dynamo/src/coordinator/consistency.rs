@@ -127,7 +127,7 @@ impl ResolvedConsistency {
 
 fn too_much(asked: &Consistency, replicas: u8) -> Failure {
     let (r, w, n) = (u8::from(asked.r), if asked.is_each_quorum() { 0 } else { u8::from(asked.w) }, asked.n);
-    Failure::with_message(
+    Failure::new(
         ErrorCode::InvalidRequest,
         format!(
             "r={r} w={w} n={n} asks for too many replicas: the cluster has N={replicas}, and r and w cannot exceed \

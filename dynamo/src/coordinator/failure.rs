@@ -185,7 +185,7 @@ impl QuorumFailure<'_> {
             true => format!("{got} of {need} required responses"),
             false => format!("{got} responses, but each set of owners needs a quorum"),
         };
-        let mut failure = Failure::with_message(code, format!("{what} ({responses}); {applied}{advice}"));
+        let mut failure = Failure::new(code, format!("{what} ({responses}); {applied}{advice}"));
         failure.maybe_applied = self.maybe_applied.unwrap_or(false);
         failure.retryable |= code == ErrorCode::TooLarge && self.maybe_applied.is_none();
         failure.need = need;
@@ -203,7 +203,7 @@ pub(super) fn no_owner_reached(state: &OperationState) -> Failure {
     };
     let message = format!("none of the key's owners is reachable, {consequence}");
     let owners = state.route.nodes(state.route.owners());
-    Failure { need: 1, owners, ..Failure::with_message(ErrorCode::Unavailable, message) }
+    Failure { need: 1, owners, ..Failure::new(ErrorCode::Unavailable, message) }
 }
 
 /// The request was already forwarded once, and this node does not own the key.
@@ -288,7 +288,7 @@ pub(super) fn layout_unavailable(state: &OperationState) -> Failure {
 fn stale(state: &OperationState, message: String) -> Failure {
     let owners = state.route.nodes(state.route.owners());
     let maybe_applied = state.maybe_applied;
-    Failure { owners, maybe_applied, ..Failure::with_message(ErrorCode::StaleView, message) }
+    Failure { owners, maybe_applied, ..Failure::new(ErrorCode::StaleView, message) }
 }
 
 fn done(state: &OperationState) -> &'static str {

@@ -424,5 +424,5 @@ pub(super) fn count(entries: &mut Vec<Entry>, field: Field, dot: Dot, amount: i1
 }
 
 fn invalid(problem: String) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{problem}; nothing was done"))
+    Failure::new(ErrorCode::InvalidRequest, format!("{problem}; nothing was done"))
 }

@@ -43,8 +43,8 @@ pub(super) fn combine(store_key: &StoreKey, hints: Vec<StoredRecord>) -> Result<
     let Some(mut combined) = hints.next() else {
         return Ok(None);
     };
-    let bucket_and_key = (combined.record.bucket.clone(), combined.record.key.clone());
-    let address = Address { store_key: *store_key, bucket: bucket_and_key.0, key: bucket_and_key.1 };
+    let address =
+        Address { store_key: *store_key, bucket: combined.record.bucket.clone(), key: combined.record.key.clone() };
     let digest = combined.record.digest;
     for StoredRecord { record: Record { bucket, key, object, digest: other }, .. } in hints {
         if bucket != address.bucket || key != address.key {

@@ -154,7 +154,7 @@ pub(super) fn check(bounds: &HintBounds, old: &HintUsage, new: &HintUsage, total
 
 fn full(what: &str) -> Failure {
     let message = alloc::format!("{what}; nothing was done. Another node may be able to store the hint");
-    Failure { retry_after_ms: FULL_RETRY_MS, ..Failure::with_message(ErrorCode::StorageFull, message) }
+    Failure { retry_after_ms: FULL_RETRY_MS, ..Failure::new(ErrorCode::StorageFull, message) }
 }
 
 #[cfg(test)]

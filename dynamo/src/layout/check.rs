@@ -38,37 +38,27 @@ const UNUSABLE: &str = "the layout must not be used";
 /// again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    /// The first layout has epoch 1.
     #[error("{UNUSABLE}: its epoch is 0, but epochs start at 1")]
     EpochZero,
-    /// More partition bits than [`PARTITION_BITS_MAX`].
     #[error("{UNUSABLE}: it has {0} partition bits, at most {PARTITION_BITS_MAX} are allowed")]
     PartitionBits(u8),
-    /// N is 0 or above [`REPLICAS_MAX`].
     #[error("{UNUSABLE}: N is {0}, but must be 1 to {REPLICAS_MAX}")]
     Replicas(u8),
-    /// More nodes than [`NODES_MAX`].
     #[error("{UNUSABLE}: it has {0} nodes, at most {NODES_MAX} are allowed")]
     TooManyNodes(usize),
     /// No node can own a partition: there is none, or all are leaving.
     #[error("{UNUSABLE}: no node is active, so no partition can have an owner")]
     NoActiveNode,
-    /// A node's name is empty, too long, or has characters other than printable ASCII without spaces.
     #[error("{UNUSABLE}: node name {0:?} is not 1 to {NAME_BYTES_MAX} printable characters without spaces")]
     NodeName(String),
-    /// A zone's name breaks the same rules.
     #[error("{UNUSABLE}: zone name {0:?} is not 1 to {NAME_BYTES_MAX} printable characters without spaces")]
     ZoneName(String),
-    /// Two nodes have the same name.
     #[error("{UNUSABLE}: two nodes are named {0:?}")]
     DuplicateName(String),
-    /// Two members have the same node ID.
     #[error("{UNUSABLE}: node {0} is listed twice")]
     DuplicateId(NodeId),
-    /// A node of weight 0.
     #[error("{UNUSABLE}: node {0:?} has weight 0; mark it as leaving instead")]
     WeightZero(String),
-    /// A node has too many addresses, or one that is not a short `host:port`.
     #[error(
         "{UNUSABLE}: node {0:?} has an address that is not host:port of at most {ADDRESS_BYTES_MAX} bytes, or more \
          than {ADDRESSES_MAX} addresses"
@@ -77,16 +67,12 @@ pub enum LayoutError {
     /// The number of acceptors is even, zero or too large for the number of active nodes.
     #[error("{UNUSABLE}: it has {0} acceptors, but needs an odd number that fits the number of active nodes")]
     AcceptorCount(usize),
-    /// An acceptor is not an active node of the layout, or is listed twice.
     #[error("{UNUSABLE}: acceptor {} is not an active node, or is listed twice", .0.0)]
     InvalidAcceptor(NodeIndex),
-    /// More buckets than [`BUCKETS_MAX`].
     #[error("{UNUSABLE}: it has {0} buckets, at most {BUCKETS_MAX} are allowed")]
     TooManyBuckets(usize),
-    /// A bucket's name is not 1 to 64 bytes of `[A-Za-z0-9._-]`.
     #[error("{UNUSABLE}: bucket name {0:?} is not 1 to 64 characters from [A-Za-z0-9._-]")]
     BucketName(String),
-    /// A bucket's r or w is above N.
     #[error("{UNUSABLE}: bucket {0:?} has r or w above N")]
     BucketQuorum(String),
     /// There are not exactly N slots for each partition.
@@ -99,16 +85,12 @@ pub enum LayoutError {
     /// A partition has fewer owners than the active nodes allow, or an owner after an empty slot.
     #[error("{UNUSABLE}: partition {0} has too few or too many owners")]
     Owners(u32),
-    /// A slot of the partition names no node.
     #[error("{UNUSABLE}: an owner of partition {0} does not exist")]
     UnknownOwner(u32),
-    /// A slot of the partition names a node that is leaving.
     #[error("{UNUSABLE}: an owner of partition {0} is leaving")]
     LeavingOwner(u32),
-    /// A node is named twice among the owners of the partition.
     #[error("{UNUSABLE}: partition {0} has the same owner twice")]
     OwnerTwice(u32),
-    /// More owners of the partition are in one zone than the number of zones makes necessary.
     #[error("{UNUSABLE}: partition {0} has more owners in one zone than necessary")]
     ZoneCrowded(u32),
     /// The spans (the epochs since which partitions have had their owners) contradict each other or the layout's epoch.

@@ -58,7 +58,6 @@ const NOT_APPLIED: &str = "cannot apply the layout delta; fetch the full layout"
 /// A delta could not be applied. Nothing was changed; fetch the layout itself.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaError {
-    /// The delta is based on a different layout.
     #[error("{NOT_APPLIED}: it applies to a different layout, at epoch {epoch}")]
     From { epoch: u64 },
     /// The delta names a member or partition that does not exist, or does not have N slots for each partition.
@@ -67,7 +66,6 @@ pub enum DeltaError {
     /// The result failed validation.
     #[error("{NOT_APPLIED}: {0}")]
     Layout(LayoutError),
-    /// The result is not the layout that the delta names.
     #[error("{NOT_APPLIED}: the result does not match the expected layout")]
     Hash,
 }

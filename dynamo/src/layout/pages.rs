@@ -1,16 +1,10 @@
-//! Divides a layout's table of owners into pages of 4,096 partitions, each with its own hash, so that a client fetches
-//! only the pages that it lacks. Also computes the hash of a whole layout, by which the next layout identifies its
-//! parent.
+//! Divides a layout's table of owners into pages of 4,096 partitions, the unit in which clients fetch it. Also computes
+//! the hash of a whole layout, by which the next layout identifies its parent.
 
-use super::{Layout, codec::SLOT_BYTES, spans::SpanRun};
+use super::{Layout, spans::SpanRun};
 
-/// The number of partitions in a page. At N = 3 that is 24 KiB, which is small for a frame and large compared with its
-/// hash.
+/// The number of partitions in a page. At N = 3 that is 24 KiB, which is small for a frame.
 pub const PAGE_PARTITIONS: u32 = 4096;
-
-/// The size in slots of the buffer through which a page is hashed: large enough for the hash function to work on whole
-/// chunks, small enough for the stack.
-const HASH_BUFFER_SLOTS: usize = 1024;
 
 impl Layout {
     /// How many pages the slots fill; the last may be shorter.
@@ -39,27 +33,10 @@ impl Layout {
         head.into_iter().chain(inside)
     }
 
-    /// BLAKE3 over the slots of a page, each big-endian, truncated to 16 bytes; `None` beyond the last page.
-    pub fn page_hash(&self, page: u32) -> Option<[u8; 16]> {
-        let mut hasher = blake3::Hasher::new();
-        let mut buffer = [0; HASH_BUFFER_SLOTS * SLOT_BYTES];
-        for slots in self.page_slots(page)?.chunks(HASH_BUFFER_SLOTS) {
-            for (bytes, slot) in buffer.chunks_exact_mut(SLOT_BYTES).zip(slots) {
-                bytes.copy_from_slice(&slot.to_be_bytes());
-            }
-            hasher.update(&buffer[..slots.len() * SLOT_BYTES]);
-        }
-        Some(truncated(&hasher.finalize()))
-    }
-
     /// BLAKE3 over [`Layout::encode`], truncated to 16 bytes: two layouts with the same hash are the same layout.
     pub fn hash(&self) -> [u8; 16] {
-        truncated(&blake3::hash(&self.encode()))
+        let mut short = [0; 16];
+        short.copy_from_slice(&blake3::hash(&self.encode()).as_bytes()[..16]);
+        short
     }
-}
-
-fn truncated(hash: &blake3::Hash) -> [u8; 16] {
-    let mut short = [0; 16];
-    short.copy_from_slice(&hash.as_bytes()[..16]);
-    short
 }

@@ -19,16 +19,13 @@ pub enum SuccessionError {
     /// parent.
     #[error("{NOT_NEXT}: it was not planned from the latest layout; plan again")]
     Parent,
-    /// It has fewer partitions.
     #[error("{NOT_NEXT}: it has fewer partitions")]
     PartitionBits,
-    /// A node's index was given to another node although it may still be in use, or an index is missing.
     #[error("{NOT_NEXT}: node index {} is missing, or was reassigned while it may still be in use", .0.0)]
     NodeIndexReused(NodeIndex),
     /// A node came back although it was force-removed or has left.
     #[error("{NOT_NEXT}: node {0:?} was permanently removed and cannot return, or would be removed too early")]
     RemovedNodeReturned(String),
-    /// It keeps none of the acceptors that are still active.
     #[error("{NOT_NEXT}: it keeps none of the acceptors that are still active")]
     NoCommonAcceptor,
     /// A partition's owners changed and its span does not say so, or the span omits configurations that may still be

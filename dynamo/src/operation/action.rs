@@ -1,6 +1,8 @@
 //! The actions that a client operation can perform on its key, such as get, put, delete and increment, and their
 //! arguments.
 
+use alloc::string::String;
+
 use bytes::Bytes;
 
 use super::{Basis, ErrorCode, Failure};
@@ -155,7 +157,7 @@ impl Action {
 impl Increment {
     /// The sum after adding to a value, which is a number as text; no value counts as 0.
     pub fn apply(&self, value: Option<&[u8]>) -> Result<i64, Failure> {
-        let refuse = |message| Failure::with_message(ErrorCode::InvalidRequest, message);
+        let refuse = |message: String| Failure::new(ErrorCode::InvalidRequest, message);
         // A file or a shell may have added a line end.
         let parse = |value| core::str::from_utf8(value).ok()?.trim().parse::<i64>().ok();
         let number = value.map_or(Some(0), parse).ok_or_else(|| {
@@ -189,7 +191,7 @@ impl Increment {
             (minimum, maximum) => alloc::format!("outside the range from {minimum} to {maximum}"),
         };
         let message = alloc::format!("adding {} would leave the number {limit}; nothing was written", self.by);
-        Failure::with_message(ErrorCode::Conflict, message)
+        Failure::new(ErrorCode::Conflict, message)
     }
 }
 

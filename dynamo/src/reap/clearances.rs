@@ -1,6 +1,5 @@
-//! A table of the partitions that each node may hold data for, as established by earlier audits (the cluster-wide
-//! checks that precede purging tombstones). When a node is absent from an audit, this table decides which partitions
-//! must be skipped.
+//! A table of the partitions that each node may hold data for, as established by earlier audits. When a node is absent
+//! from an audit, this table decides which partitions must be skipped.
 //!
 //! A node is *cleared* when it completes an audit's fence step, which rejects writes sent before the audit. It then
 //! holds only the partitions for which it is a *custodian* (an owner or a permitted fallback), plus any others that it

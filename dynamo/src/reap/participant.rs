@@ -102,7 +102,7 @@ struct Run {
     status: Result<Reply, Failure>,
     swept: Swept,
     notes: Notes,
-    rules: Option<Rules>,
+    rules: Rules,
     /// The leader's departures, the number, and the nodes that were absent at the audit fence.
     departures: Arc<Departures>,
     number: u64,
@@ -139,7 +139,7 @@ impl Participant {
     /// Must be called with the current [`super::custody_term`] before each request. Ends an audit that relies on another.
     pub fn set_custody_term(&mut self, term: Option<u64>) {
         self.custody_term = term;
-        self.run.take_if(|run| run.custody_term().is_some() && run.custody_term() != term);
+        self.run.take_if(|run| run.rules.custody_term.is_some() && run.rules.custody_term != term);
     }
 
     /// Must be called with the current role before each request. A new term ends the audit.
@@ -190,7 +190,7 @@ impl Participant {
         self.tickets += 1;
         let ticket = Ticket { process: self.mark.process, number: self.tickets };
         let is_stable = node.rows.iter().all(|row| !is_unsettled(row, node));
-        self.run = Some(Run { rules: Some(rules), departures, ..Run::new(ticket, epoch, Phase::Open) });
+        self.run = Some(Run::new(ticket, epoch, rules, departures));
         Ok(Reply::Opened { ticket, wall_ms: node.wall_ms, is_stable, mark: self.mark.count })
     }
 
@@ -208,7 +208,7 @@ impl Participant {
         let job = match step {
             Step::Sweep { scope, horizon, salt, blocked } => {
                 let sweep = Sweep::new(node, scope, horizon, salt).in_region(self.role);
-                Job::Sweep(Box::new(sweep.without(&blocked, run.custody_term().is_some())))
+                Job::Sweep(Box::new(sweep.without(&blocked, run.rules.custody_term.is_some())))
             }
             Step::Begin { salt } => {
                 run.notes = former_partitions(node, salt)?;
@@ -266,28 +266,27 @@ impl Participant {
 }
 
 impl Run {
-    fn new(ticket: Ticket, epoch: u64, phase: Phase) -> Self {
+    fn new(ticket: Ticket, epoch: u64, rules: Rules, departures: Arc<Departures>) -> Self {
         Self {
             ticket,
             epoch,
-            phase,
+            phase: Phase::Open,
             status: Ok(Reply::Begun),
             swept: Swept::default(),
             notes: Notes::default(),
-            rules: None,
-            departures: Arc::default(),
+            rules,
+            departures,
             number: 0,
             absent: Arc::default(),
         }
     }
 
-    fn custody_term(&self) -> Option<u64> {
-        self.rules?.custody_term
-    }
-
     fn note_hints(&self) -> Job {
-        let is_ordered = self.rules.is_some_and(|rules| rules.has_ordered_notes);
-        Job::NoteHints(if is_ordered { Notes::ordered(self.notes.salt) } else { Notes::new(self.notes.salt) })
+        Job::NoteHints(if self.rules.has_ordered_notes {
+            Notes::ordered(self.notes.salt)
+        } else {
+            Notes::new(self.notes.salt)
+        })
     }
 
     fn drain(&mut self, number: u64) -> Job {

@@ -200,7 +200,7 @@ fn check_size(
     } else {
         return Ok(());
     };
-    Err(Failure::with_message(ErrorCode::TooLarge, message))
+    Err(Failure::new(ErrorCode::TooLarge, message))
 }
 
 /// Decodes and checks the update that a put carries as its value.

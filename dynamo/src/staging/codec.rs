@@ -75,21 +75,7 @@ pub(super) fn change_bytes(change: Option<&Change>) -> Vec<u8> {
 }
 
 fn fits(key: &Key, change: Option<&Change>) -> bool {
-    let Some(change) = change else { return true };
-    let is_theirs = match change {
-        Change::Join(member) => *key == Key::Membership(member.id),
-        Change::Leave(node) => *key == Key::Membership(*node),
-        Change::Replace { new, .. } => *key == Key::Replaces(*new),
-        Change::Lost(node) => *key == Key::Loss(*node),
-        Change::Reweight { node, .. } => *key == Key::Weight(*node),
-        Change::Zone { node, .. } => *key == Key::Zone(*node),
-        Change::Addresses { node, .. } => *key == Key::Addresses(*node),
-        Change::Bucket { name, .. } => matches!(key, Key::Bucket(bucket) if bucket == name),
-        Change::Replicas(_) => *key == Key::Replicas,
-        Change::PartitionBits(_) => *key == Key::PartitionBits,
-        Change::Undo(_) => false,
-    };
-    is_theirs && change.check().is_ok()
+    change.is_none_or(|change| Key::of(change).as_ref() == Some(key) && change.check().is_ok())
 }
 
 impl From<Malformed> for StagedDecodeError {

@@ -28,13 +28,10 @@ pub enum StagingError {
          new identity, or undo its staged change"
     )]
     NodeRemoved(NodeId),
-    /// Two nodes are staged to replace the same node.
     #[error("two nodes are staged to replace node {old}; undo one of them, or have it join without replacing a node")]
     TwoReplacements { old: NodeId },
-    /// A replacement is staged without the join of the new node.
     #[error("node {new} is staged to replace node {old} but not to join; stage its join, or undo the replacement")]
     ReplacementMissing { old: NodeId, new: NodeId },
-    /// The node to be replaced is not a member, or is already leaving.
     #[error(
         "node {old} can't be replaced, because it is not a member or is already leaving; have the new node join \
          without replacing it"

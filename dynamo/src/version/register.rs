@@ -1,5 +1,4 @@
-//! Registers: the state of keys in strong (linearizable) buckets, where each key has one value and its changes are
-//! totally ordered.
+//! Registers: the state of keys in strong buckets, where each key has one value and its changes are totally ordered.
 //!
 //! A register is replicated with CASPaxos (Rystsov, 2018). A proposer asks a majority of the key's owners to promise a
 //! new ballot, applies its change to the value with the highest ballot among their responses, and has a majority accept

@@ -164,21 +164,17 @@ fn bytes_that_are_no_layout_say_what_is_wrong() {
 }
 
 #[test]
-fn pages_cover_the_slots_and_their_hashes_show_where_layouts_differ() {
+fn pages_cover_the_slots_and_the_hash_changes_with_them() {
     let small = layout(3, 3, 4);
     assert_eq!(small.page_count(), 1);
     assert_eq!(small.page_slots(0), Some(&small.slots[..]));
     let mut large = layout(5, 3, 14);
     let pages: Vec<u16> = (0..large.page_count()).flat_map(|page| large.page_slots(page).unwrap()).copied().collect();
     assert_eq!((large.page_count(), pages == large.slots), (4, true));
-    assert_eq!((large.page_slots(4), large.page_hash(4), large.page_hash(u32::MAX)), (None, None, None));
-    let hashes = |layout: &Layout| (0..4).map(|page| layout.page_hash(page)).collect::<Vec<_>>();
-    let (before, hash) = (hashes(&large), large.hash());
+    assert_eq!((large.page_slots(4), large.page_slots(u32::MAX)), (None, None));
+    let hash = large.hash();
     let first = PAGE_PARTITIONS as usize * 3 * 2;
     large.slots.swap(first, first + 1);
-    let after = hashes(&large);
-    let differ: Vec<bool> = before.iter().zip(&after).map(|(before, after)| before != after).collect();
-    assert_eq!(differ, [false, false, true, false]);
     assert_ne!(large.hash(), hash);
 }
 

@@ -161,7 +161,7 @@ impl State {
 }
 
 pub fn refused(why: impl std::fmt::Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{why}; nothing was changed"))
+    Failure::new(ErrorCode::InvalidRequest, format!("{why}; nothing was changed"))
 }
 
 #[cfg(test)]

@@ -199,7 +199,7 @@ fn change_max_rate(value: Option<u64>) -> Result<Change, Failure> {
 }
 
 fn invalid(why: String) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, why + "; nothing was changed")
+    Failure::new(ErrorCode::InvalidRequest, why + "; nothing was changed")
 }
 
 impl SettingsAction {

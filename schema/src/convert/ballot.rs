@@ -74,7 +74,7 @@ pub fn encode_ballot_answer(
         Ok(AcceptorReply::Decided(newest)) => wire.set_decided(*newest),
         Ok(AcceptorReply::Behind(newest)) => wire.set_behind(*newest),
         Ok(AcceptorReply::Failed(error)) => {
-            let failure = Failure::with_message(ErrorCode::InvalidRequest, error.to_string());
+            let failure = Failure::new(ErrorCode::InvalidRequest, error.to_string());
             encode_failure(wire.init_error(), &failure);
         }
         Err(failure) => encode_failure(wire.init_error(), failure),

@@ -291,6 +291,6 @@ pub(super) fn decode_view(view: capnp::Result<wire::view::Reader<'_>>) -> Result
 pub(super) fn malformed_reply(problem: String) -> Failure {
     Failure {
         maybe_applied: true,
-        ..Failure::with_message(ErrorCode::Internal, format!("cannot decode the peer's reply: {problem}"))
+        ..Failure::new(ErrorCode::Internal, format!("cannot decode the peer's reply: {problem}"))
     }
 }

@@ -231,7 +231,7 @@ pub fn found_bytes(reply: &Reply) -> usize {
 
 fn reply_too_large(bytes: usize) -> Failure {
     let message = format!("the values do not fit in one reply; request these {bytes} bytes in a smaller batch");
-    Failure { retryable: true, ..Failure::with_message(ErrorCode::TooLarge, message) }
+    Failure { retryable: true, ..Failure::new(ErrorCode::TooLarge, message) }
 }
 
 fn encode_sibling(mut wire: wire::sibling::Builder<'_>, sibling: &Sibling) {
@@ -254,7 +254,7 @@ fn unreadable(error: capnp::Error) -> Failure {
 fn malformed_reply(problem: String) -> Failure {
     Failure {
         maybe_applied: true,
-        ..Failure::with_message(ErrorCode::Internal, format!("cannot decode the node's reply: {problem}"))
+        ..Failure::new(ErrorCode::Internal, format!("cannot decode the node's reply: {problem}"))
     }
 }
 

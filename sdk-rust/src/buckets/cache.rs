@@ -23,7 +23,7 @@ const TTL_MAX: Duration = Duration::from_secs(50 * 365 * 24 * 3600);
 pub(crate) async fn clear(bucket: &Bucket, keyspace: &Keyspace) -> Result<(), Error> {
     if options(bucket).await?.deletion_protection {
         let name = bucket.name();
-        return Err(Error::from_failure(Failure::with_message(
+        return Err(Error::from_failure(Failure::new(
             ErrorCode::Forbidden,
             format!(
                 "bucket {name} has deletion protection; nothing was cleared. Its owner can turn that off: quorate \

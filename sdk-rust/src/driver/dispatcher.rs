@@ -95,7 +95,7 @@ impl Dispatcher {
                 _ => {
                     let failure = Failure {
                         maybe_applied: true,
-                        ..Failure::with_message(ErrorCode::Internal, format!("the node failed to respond: {error}"))
+                        ..Failure::new(ErrorCode::Internal, format!("the node failed to respond: {error}"))
                     };
                     self.engine.refused(now, call, &ReplyHeader::default(), &failure);
                 }
@@ -141,7 +141,7 @@ impl DerefMut for Dispatcher {
 fn results(reply: execute_reply::Reader<'_>, expected: usize) -> Result<Vec<Reply>, Failure> {
     let results = reply.get_results().map_err(|error| Failure {
         maybe_applied: true,
-        ..Failure::with_message(ErrorCode::Internal, format!("the node's reply could not be decoded: {error}"))
+        ..Failure::new(ErrorCode::Internal, format!("the node's reply could not be decoded: {error}"))
     })?;
     convert::decode_replies(results, expected)
 }

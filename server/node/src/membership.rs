@@ -235,7 +235,7 @@ impl Membership {
             PeerRejection::Forgetful(_) => ErrorCode::Internal,
         };
         let known = self.ring_snapshot();
-        Failure::with_message(code, format!("node {} is rejected: {rejection}", known.name_of(peer)))
+        Failure::new(code, format!("node {} is rejected: {rejection}", known.name_of(peer)))
     }
 }
 
@@ -246,7 +246,7 @@ pub async fn unblocked<T: Send + 'static>(
     // Boxed, so that the task machinery is instantiated once per result type.
     tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> Result<T, Failure> + Send>)
         .await
-        .unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
+        .unwrap_or_else(|error| Err(Failure::new(ErrorCode::Internal, error.to_string())))
 }
 
 /// The longest record that is accepted from another node: an object that merges the siblings of every owner, each as large as one node

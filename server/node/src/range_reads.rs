@@ -66,7 +66,7 @@ impl RangeReads {
             let _permits = permits;
             self.waits.probe(read)
         };
-        spawn_blocking(read).await.map_err(|error| Failure::with_message(ErrorCode::Internal, error.to_string()))
+        spawn_blocking(read).await.map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))
     }
 }
 

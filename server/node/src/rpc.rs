@@ -15,7 +15,6 @@ use std::{rc::Rc, time::Instant};
 use capnp::capability::Client;
 use dynamo::operation::{ErrorCode, Failure};
 use schema::convert::{ReplyHeader, list_length};
-use tokio::sync::oneshot;
 use wire::{Budget, ConnectionHandle, Limits, Socket};
 
 use crate::{
@@ -69,16 +68,17 @@ impl<'d> Arrival<'d> {
 async fn results<R>(begun: Result<Results<R>, Failure>) -> Result<Result<Vec<R>, Failure>, capnp::Error> {
     match begun {
         Err(failure) => Ok(Err(failure)),
-        Ok(Results::Now(results)) => Ok(Ok(results)),
-        Ok(Results::Later(receiver)) => receiver.await.map(Ok).map_err(|_: oneshot::error::RecvError| {
-            capnp::Error::disconnected("the node stopped before the operations completed".to_owned())
-        }),
+        Ok(results) => {
+            results.wait().await.map(Ok).ok_or_else(|| {
+                capnp::Error::disconnected("the node stopped before the operations completed".to_owned())
+            })
+        }
     }
 }
 
 /// The failure of a malformed request.
 pub fn unreadable(error: &capnp::Error) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("the request is malformed ({error}); nothing was done"))
+    Failure::new(ErrorCode::InvalidRequest, format!("the request is malformed ({error}); nothing was done"))
 }
 
 /// Instantiates the generic [`wire::serve`] in this crate, where it is optimized.

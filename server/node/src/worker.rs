@@ -69,19 +69,14 @@ impl Worker {
     /// Starts worker `number` of a node, and returns when it listens on `address`.
     pub fn start(node: Arc<NodeParts>, number: usize, address: SocketAddr, accept: Accept) -> io::Result<Self> {
         let (started, result) = std::sync::mpsc::sync_channel(1);
-        let body = move || {
+        let body = move |runtime: &runtime::LocalRuntime| {
             let _lifecycle = AliveUntilDropped(Arc::clone(&node.lifecycle));
-            let run = |report: std::sync::mpsc::SyncSender<io::Result<SocketAddr>>| -> io::Result<()> {
-                let runtime =
-                    runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default())?;
-                runtime.block_on(serve(node, number, (address, accept), report))
-            };
-            if let Err(error) = run(started.clone()) {
+            if let Err(error) = runtime.block_on(serve(node, number, (address, accept), started.clone())) {
                 // The receiver is gone if the worker had already started, and then there is no such error.
                 let _ = started.send(Err(error));
             }
         };
-        let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(body)?;
+        let thread = crate::process::threads::spawn(&format!("worker-{number}"), body)?;
         match result.recv() {
             Ok(Ok(address)) => Ok(Self { thread, address }),
             Ok(Err(error)) => Err(error),

@@ -251,7 +251,7 @@ pub(crate) fn full_after_sending() -> Failure {
 /// A page can't be read.
 pub(crate) fn unreadable(what: &str) -> Failure {
     let message = format!("this node's store could not be read ({what}); other owners hold the records");
-    Failure::with_message(ErrorCode::Corrupt, message)
+    Failure::new(ErrorCode::Corrupt, message)
 }
 
 /// Too many writes are queued; nothing was applied.
@@ -266,7 +266,7 @@ pub(crate) fn overloaded() -> Failure {
 
 /// The writer has stopped, or stopped before it tried the write; nothing was applied.
 pub(crate) fn stopped(why: &str) -> Failure {
-    Failure::with_message(
+    Failure::new(
         ErrorCode::Unavailable,
         format!(
             "this node's store accepts no writes ({why}); nothing was done here, but other replicas may accept the \
@@ -282,7 +282,7 @@ pub(crate) fn closing() -> Failure {
 
 /// The commit failed: whether the write is stored is unknown.
 pub(crate) fn unknown(why: &str) -> Failure {
-    let mut failure = Failure::with_message(
+    let mut failure = Failure::new(
         ErrorCode::Unavailable,
         format!("this node's store failed while the write was being committed ({why}); it may or may not be stored"),
     );

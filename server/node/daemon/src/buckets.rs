@@ -128,7 +128,7 @@ impl BucketPages {
                 "bucket {bucket} has deletion protection; nothing was done. Its owner can turn that off: quorate bucket \
                  set {bucket} --deletion-protection off"
             );
-            return Err(Failure::with_message(ErrorCode::Forbidden, message));
+            return Err(Failure::new(ErrorCode::Forbidden, message));
         }
         self.driver.node.membership.check_listable(&bucket)?;
         let mut audited = self.turn.lock().await;
@@ -234,10 +234,9 @@ fn fold_page<T: Default>(
         if began.elapsed() >= PAGE_TIME {
             return Ok((folded, Some(cursor)));
         }
-        let damaged =
-            || Failure::with_message(ErrorCode::Corrupt, format!("partition {partition} has damaged records"));
+        let damaged = || Failure::new(ErrorCode::Corrupt, format!("partition {partition} has damaged records"));
         let chunk = store.snapshot().scan_bucket(bucket, (partition, cursor.bits), cursor.after.map(StoreKey));
-        let chunk = chunk.map_err(|error| Failure::with_message(ErrorCode::Corrupt, error.to_string()))?;
+        let chunk = chunk.map_err(|error| Failure::new(ErrorCode::Corrupt, error.to_string()))?;
         if !chunk.unreadable.is_empty() {
             return Err(damaged());
         }

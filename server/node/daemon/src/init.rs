@@ -253,9 +253,9 @@ fn names(nodes: &[(&String, &Candidate)]) -> Vec<String> {
 }
 
 fn unavailable(why: impl Display) -> Failure {
-    Failure::with_message(ErrorCode::Unavailable, why.to_string())
+    Failure::new(ErrorCode::Unavailable, why.to_string())
 }
 
 fn invalid(why: impl Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, why.to_string())
+    Failure::new(ErrorCode::InvalidRequest, why.to_string())
 }

@@ -176,7 +176,7 @@ impl Caller {
                     "only operators can change {what}, and {} is not an operator; nothing was done",
                     shown(&self.user)
                 );
-                Err(Failure::with_message(ErrorCode::Forbidden, message))
+                Err(Failure::new(ErrorCode::Forbidden, message))
             }
         }
     }
@@ -192,7 +192,7 @@ impl Caller {
             "an owner can have at most {OWNED_BUCKETS_MAX} buckets with custom properties; nothing was done. \
                  Drop some of them"
         );
-        Err(Failure::with_message(ErrorCode::InvalidRequest, message))
+        Err(Failure::new(ErrorCode::InvalidRequest, message))
     }
 
     /// As [`Caller::check`], but that it may not is no refusal.
@@ -330,7 +330,7 @@ impl Caller {
                 "user {user} must present a token; a certificate is not enough, and nothing was done. An operator \
                  can allow certificates with: quorate auth method {user} any"
             );
-            return Err(Failure::with_message(ErrorCode::Unauthenticated, message));
+            return Err(Failure::new(ErrorCode::Unauthenticated, message));
         }
         Ok(snapshot)
     }
@@ -372,7 +372,7 @@ impl Caller {
             Role::Operator => ("operate the cluster".to_owned(), "--operator".to_owned()),
         };
         self.note_refusal(&what);
-        Failure::with_message(
+        Failure::new(
             ErrorCode::Forbidden,
             format!(
                 "user {user} may not {what}; nothing was done. An operator can allow it: quorate auth grant {user} {option}"

@@ -147,13 +147,13 @@ impl Access {
             Some(Refusal { failure, only_new_keys })
         } else if !is_exhausted && overflows(bytes, most, quota) {
             let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
-            Some(Refusal { failure: Failure::with_message(ErrorCode::Unavailable, message), only_new_keys })
+            Some(Refusal { failure: Failure::new(ErrorCode::Unavailable, message), only_new_keys })
         } else if is_exhausted || reaping.refuses_new_keys(bucket) {
             let message = format!(
                 "bucket {bucket} cannot evict enough and takes no new keys, because this node has no room for more \
                  tombstones; nothing was done. See `quorate status`"
             );
-            Some(Refusal { failure: Failure::with_message(ErrorCode::StorageFull, message), only_new_keys: true })
+            Some(Refusal { failure: Failure::new(ErrorCode::StorageFull, message), only_new_keys: true })
         } else {
             None
         }
@@ -255,5 +255,5 @@ fn full(whose: &str, command: &str) -> Failure {
          (`quorate {command}`)"
     );
     // Another owner of the key may have less.
-    Failure::with_message(ErrorCode::StorageFull, message)
+    Failure::new(ErrorCode::StorageFull, message)
 }

@@ -80,7 +80,7 @@ impl Access {
         if self.is_pending() {
             self.store.put_access_pending(false).map_err(|error| {
                 let message = format!("could not record that this node has loaded the cluster's users: {error}");
-                Failure::with_message(ErrorCode::Internal, message)
+                Failure::new(ErrorCode::Internal, message)
             })?;
             self.pending.is_pending.store(false, Ordering::Release);
             self.pending.ended.notify_waiters();

@@ -137,7 +137,7 @@ fn exhausted(subject: &Subject, retry_after_ms: u32) -> Failure {
     let message = format!(
         "{whose} has exceeded its rate limit on this node; nothing was done. Try again after the suggested delay"
     );
-    Failure { retryable: true, retry_after_ms, ..Failure::with_message(ErrorCode::Overloaded, message) }
+    Failure { retryable: true, retry_after_ms, ..Failure::new(ErrorCode::Overloaded, message) }
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl Access {
                 "bucket {bucket} can't have both deletion protection and eviction; nothing was changed. Use another \
                  bucket for the cache, or add {remedy} to `quorate bucket set {bucket}`"
             );
-            return Err(Failure::with_message(ErrorCode::Forbidden, message));
+            return Err(Failure::new(ErrorCode::Forbidden, message));
         }
         table.set_storage(bucket, change, wall_ms(), self.me).map_err(refused)
     }
@@ -55,6 +55,6 @@ pub(super) fn lock_refusal(table: &AccessTable, bucket: &str, action: &Action) -
             "bucket {bucket} evicts entries when it is full, so it can't hold locks; nothing was locked. Use a strong \
              bucket that does not evict"
         );
-        Failure::with_message(ErrorCode::InvalidRequest, message)
+        Failure::new(ErrorCode::InvalidRequest, message)
     })
 }

@@ -63,10 +63,6 @@ impl CodecState {
     }
 }
 
-fn count(number: &Cell<u64>) {
-    number.set(number.get() + 1);
-}
-
 /// Bytes of an identity with an IPv6 address.
 pub(super) const IDENTITY_BYTES_MAX: usize = 16 + 8 + 19;
 
@@ -134,8 +130,8 @@ impl foca::Codec<Identity> for Codec {
         let dst = read_life(&mut buffer)?;
         let message = read_message(&mut buffer)?;
         match message {
-            Message::Ack(_) | Message::ForwardedAck { .. } => count(&self.0.acknowledged),
-            Message::TurnUndead => count(&self.0.accused),
+            Message::Ack(_) | Message::ForwardedAck { .. } => self.0.acknowledged.update(|count| count + 1),
+            Message::TurnUndead => self.0.accused.update(|count| count + 1),
             Message::Ping(_)
             | Message::PingReq { .. }
             | Message::IndirectPing { .. }
@@ -177,7 +173,7 @@ impl foca::Codec<Identity> for Codec {
             return Ok(Member::new(self.0.me.get(), 0, State::Alive));
         }
         if identity == self.0.me.get() && state != State::Alive {
-            count(&self.0.accused);
+            self.0.accused.update(|count| count + 1);
         }
         Ok(Member::new(identity, incarnation, state))
     }

@@ -4,15 +4,15 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use control::lock;
 use dynamo::ident::NodeId;
 
 use super::swim::{GossipStats, Liveness};
-use crate::process::counters::Count;
 
 #[derive(Debug, Default)]
 pub struct MembershipView {
@@ -20,25 +20,14 @@ pub struct MembershipView {
     is_running: AtomicBool,
     has_duplicate: AtomicBool,
     silent: Mutex<Vec<NodeId>>,
-    tally: Tallies,
-}
-
-/// Counters of gossip, and the node's own health.
-#[derive(Debug, Default)]
-struct Tallies {
-    packets_out: Count,
-    bytes_out: Count,
-    packets_in: Count,
-    dropped: Count,
-    deaths: Count,
-    renewals: Count,
-    timeout_factor: Count,
+    /// The counters of gossip, and the factor of its timeouts.
+    tally: Mutex<(GossipStats, u32)>,
 }
 
 impl MembershipView {
     /// The state of a node in gossip, if it is known there.
     pub fn liveness(&self, node: NodeId) -> Option<Liveness> {
-        self.liveness_by_node().get(&node).copied()
+        lock(&self.liveness_by_node).get(&node).copied()
     }
 
     /// Whether gossip is running.
@@ -53,42 +42,42 @@ impl MembershipView {
 
     /// The nodes that answer calls but send no gossip.
     pub fn silent(&self) -> Vec<NodeId> {
-        self.silent.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.silent).clone()
     }
 
     /// Name, value and meaning of each counter.
     pub fn counters(&self) -> [(&'static str, u64, &'static str); 7] {
-        let Tallies { packets_out, bytes_out, packets_in, dropped, deaths, renewals, timeout_factor } = &self.tally;
+        let (tally, timeout_factor) = *lock(&self.tally);
         [
-            ("gossip_packets_out", packets_out.read(), "gossip packets sent"),
-            ("gossip_bytes_out", bytes_out.read(), "bytes of gossip sent, excluding IP and UDP headers"),
-            ("gossip_packets_in", packets_in.read(), "gossip packets received and read"),
+            ("gossip_packets_out", tally.packets_out, "gossip packets sent"),
+            ("gossip_bytes_out", tally.bytes_out, "bytes of gossip sent, excluding IP and UDP headers"),
+            ("gossip_packets_in", tally.packets_in, "gossip packets received and read"),
             (
                 "gossip_packets_dropped",
-                dropped.read(),
+                tally.dropped(),
                 "gossip packets dropped: forged, replayed, too long, malformed, or from a node outside the ring",
             ),
-            ("gossip_deaths", deaths.read(), "times that gossip declared a node down"),
-            ("gossip_renewals", renewals.read(), "times that gossip declared this node down while it was alive"),
+            ("gossip_deaths", tally.deaths, "times that gossip declared a node down"),
+            ("gossip_renewals", tally.renewals, "times that gossip declared this node down while it was alive"),
             (
                 "gossip_patience",
-                timeout_factor.read(),
+                timeout_factor.into(),
                 "multiplier that this node applies to its gossip timeouts when it is slow itself; 1 is normal",
             ),
         ]
     }
 
     pub(super) fn set_liveness(&self, node: NodeId, liveness: Liveness) {
-        self.liveness_by_node().insert(node, liveness);
+        lock(&self.liveness_by_node).insert(node, liveness);
     }
 
     pub(super) fn set_silent(&self, silent: Vec<NodeId>) {
-        *self.silent.lock().unwrap_or_else(PoisonError::into_inner) = silent;
+        *lock(&self.silent) = silent;
     }
 
     /// Removes nodes that have left the ring.
     pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.liveness_by_node().retain(|node, _| is_member(*node));
+        lock(&self.liveness_by_node).retain(|node, _| is_member(*node));
     }
 
     pub(super) fn set_running(&self, is_running: bool) {
@@ -101,18 +90,7 @@ impl MembershipView {
     }
 
     pub(super) fn publish(&self, tally: &GossipStats, timeout_factor: u32) {
-        let GossipStats { packets_out, bytes_out, packets_in, deaths, renewals, .. } = *tally;
-        self.tally.packets_out.set(packets_out);
-        self.tally.bytes_out.set(bytes_out);
-        self.tally.packets_in.set(packets_in);
-        self.tally.dropped.set(tally.dropped());
-        self.tally.deaths.set(deaths);
-        self.tally.renewals.set(renewals);
-        self.tally.timeout_factor.set(u64::from(timeout_factor));
-    }
-
-    fn liveness_by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, Liveness>> {
-        self.liveness_by_node.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.tally) = (*tally, timeout_factor);
     }
 }
 

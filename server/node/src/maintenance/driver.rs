@@ -18,7 +18,6 @@ use dynamo::{
     maintenance::{Backpressure, Effect, Input, MaintenanceConfig, MaintenanceScheduler},
     peer::MoveAnswer,
     round::{Cost, RoundAnswer, RoundRequest},
-    tick::Tick,
 };
 use store::{Completion, CompletionQueue, Progress, Submission};
 use tokio::{
@@ -35,6 +34,7 @@ use super::{
 use crate::{
     membership::RingSnapshot,
     peer::{PeerConnections, connecting::FindConnection},
+    process::clock::Alarm,
 };
 
 /// How often a drain checks for the end of the tasks that it waits for.
@@ -50,16 +50,13 @@ pub(crate) struct Driver {
     pub(super) scrub_wanted: Notify,
     writes: Arc<CompletionQueue>,
     state: RefCell<State>,
-    /// Notified when the scheduler's next deadline is earlier than the one that the timer task waits for.
-    earlier: Notify,
+    alarm: Alarm,
 }
 
 struct State {
     scheduler: MaintenanceScheduler,
     links: Links,
     local: Local,
-    /// The deadline that the timer task waits for.
-    armed: Option<Tick>,
 }
 
 impl Driver {
@@ -89,8 +86,8 @@ impl Driver {
             share: Cell::new(1_000),
             scrub_wanted: Notify::new(),
             writes: CompletionQueue::new(),
-            state: RefCell::new(State { scheduler, links, local: Local::new(shards), armed: None }),
-            earlier: Notify::new(),
+            state: RefCell::new(State { scheduler, links, local: Local::new(shards) }),
+            alarm: Alarm::default(),
             node,
         });
         driver.advance(Vec::new(), none);
@@ -237,23 +234,8 @@ impl Driver {
 
     /// Wakes the scheduler at its deadlines, forever.
     pub(super) async fn watch_deadlines(self: Rc<Self>) {
-        loop {
-            let next = {
-                let mut state = self.state.borrow_mut();
-                state.armed = state.scheduler.next_deadline();
-                state.armed
-            };
-            match next {
-                None => self.earlier.notified().await,
-                Some(next) => {
-                    let sleep = tokio::time::sleep_until(self.node.clock.instant_of(next).into());
-                    tokio::select! {
-                        () = sleep => self.tell([Input::Deadline]),
-                        () = self.earlier.notified() => {}
-                    }
-                }
-            }
-        }
+        let wake = || self.tell([Input::Deadline]);
+        self.alarm.run(self.node.clock, || self.state.borrow().scheduler.next_deadline(), wake).await;
     }
 
     /// Passes events to the scheduler and executes all effects that follow.
@@ -282,11 +264,7 @@ impl Driver {
             let totals = state.scheduler.transfer_totals();
             self.node.membership.set_moving_partitions(totals.unstable);
             self.node.maintenance.set_transfers(totals, state.scheduler.transfers());
-            let next = state.scheduler.next_deadline();
-            if next.is_some_and(|next| state.armed.is_none_or(|armed| next < armed)) {
-                state.armed = next;
-                self.earlier.notify_one();
-            }
+            self.alarm.update(state.scheduler.next_deadline());
         }
         for departure in departures {
             tokio::task::spawn_local(Outgoing::travel(departure, Rc::clone(self), self.node.reaping.mark()));
@@ -296,23 +274,23 @@ impl Driver {
     fn execute(&self, state: &mut State, call: CallId, ask: RoundRequest, answers: &mut Vec<Answered>) {
         let (node, local) = (&*self.node, &mut state.local);
         match ask {
-            RoundRequest::Tree { to, question } => {
-                if !state.links.question(to, call, question) {
-                    answers.push((call, RoundAnswer::NotSent));
-                }
-            }
+            RoundRequest::Tree { to, question } => match state.links.use_link(to) {
+                Some(link) => link.questions.push_back((call, question)),
+                None => answers.push((call, RoundAnswer::NotSent)),
+            },
             RoundRequest::Peer { to, operation } => {
                 if let Some(answer) = control::lock_out::skip_handoff(&*node.membership, &operation) {
                     answers.push((call, answer));
-                } else if !state.links.operation(to, call, operation) {
+                } else if let Some(link) = state.links.use_link(to) {
+                    link.operations.push_back((call, operation));
+                } else {
                     answers.push((call, RoundAnswer::NotSent));
                 }
             }
-            RoundRequest::Move { to, question } => {
-                if !state.links.movement(to, call, question) {
-                    answers.push((call, RoundAnswer::NotSent));
-                }
-            }
+            RoundRequest::Move { to, question } => match state.links.use_link(to) {
+                Some(link) => link.movements.push_back((call, question)),
+                None => answers.push((call, RoundAnswer::NotSent)),
+            },
             RoundRequest::LocalPartitionStatus { bits, prefix } => {
                 let status = node.store.partition_status(bits, prefix);
                 answers.push((call, RoundAnswer::Move(status.map_or(MoveAnswer::Unknown, MoveAnswer::Status))));
@@ -337,17 +315,17 @@ impl Driver {
             RoundRequest::LocalRange { view, after, bytes_max } => {
                 answers.push((call, RoundAnswer::Move(node.store.read_range(&view, after, bytes_max))));
             }
-            RoundRequest::LocalRead { operation } => local.read(call, operation),
+            RoundRequest::LocalRead { operation } => local.reads.push((call, operation)),
             RoundRequest::LocalWrite { operation } => {
                 let shard = node.store.shard_of(&operation.store_key());
                 let operation = operation.in_region(node.membership.regions.role());
-                local.write(shard, Submission { token: Some(call.0), operation });
+                local.writes[shard].push(Submission { token: Some(call.0), operation });
             }
             RoundRequest::HintTargets => answers.push((call, local::targets(&node.store))),
             RoundRequest::HintScan { target, after, records_max, bytes_max } => {
                 answers.push((call, local::scan(&node.store, target, after, records_max, bytes_max)));
             }
-            RoundRequest::LocalHint { operation } => local.hint(call, operation),
+            RoundRequest::LocalHint { operation } => local.hints.push(Submission { token: Some(call.0), operation }),
         }
     }
 }

@@ -4,9 +4,10 @@
 use std::{
     collections::BTreeSet,
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use control::lock;
 use dynamo::{
     ident::StoreKey,
     layout::NodeIndex,
@@ -45,8 +46,7 @@ pub(super) struct Inbox {
     pub(super) accepts_loss: bool,
     /// Partitions to sync with all their owners.
     pub(super) partitions: BTreeSet<u32>,
-    /// Notified when the work in progress has finished. Only the latest audit (the check before tombstones are purged)
-    /// waits for this.
+    /// Notified when the work in progress has finished. Only the latest audit waits for this.
     pub(super) drained: Option<oneshot::Sender<()>>,
     /// Requests to catch up with peers; at most one per worker.
     pub(super) behind: Vec<(Behind, oneshot::Sender<Behind>)>,
@@ -78,7 +78,7 @@ impl MaintenanceHandle {
     /// Reports a damaged record of this node, which is rebuilt from the other replicas.
     pub fn corrupt(&self, store_key: StoreKey) {
         let is_new = {
-            let mut inbox = self.inbox();
+            let mut inbox = lock(&self.inbox);
             // A scrub finds again what exceeds the limit.
             inbox.corrupt.len() < UNREADABLE_MAX && inbox.corrupt.insert(store_key)
         };
@@ -90,7 +90,7 @@ impl MaintenanceHandle {
     /// Starts tasks now that would otherwise run later.
     pub fn run(&self, run: RepairRun) {
         {
-            let wanted = &mut self.inbox().run;
+            let wanted = &mut lock(&self.inbox).run;
             wanted.exchange |= run.exchange;
             wanted.hints |= run.hints;
             wanted.scrub |= run.scrub;
@@ -100,20 +100,20 @@ impl MaintenanceHandle {
 
     /// Accepts the loss of data that only the currently damaged records have.
     pub fn accept_loss(&self) {
-        self.inbox().accepts_loss = true;
+        lock(&self.inbox).accepts_loss = true;
         self.wake.notify_one();
     }
 
     /// Syncs partitions with their other owners now.
     pub fn sync_partitions(&self, partitions: &[u32]) {
-        self.inbox().partitions.extend(partitions);
+        lock(&self.inbox).partitions.extend(partitions);
         self.wake.notify_one();
     }
 
     /// Completes when the tasks that are running have ended, and their calls have left the queues.
     pub fn drain(&self) -> oneshot::Receiver<()> {
         let (done, drained) = oneshot::channel();
-        self.inbox().drained = Some(done);
+        lock(&self.inbox).drained = Some(done);
         self.wake.notify_one();
         drained
     }
@@ -121,7 +121,7 @@ impl MaintenanceHandle {
     /// Syncs with these peers, and replies at once with those that need no more syncs.
     pub fn catch_up(&self, behind: Behind) -> oneshot::Receiver<Behind> {
         let (reply, synced) = oneshot::channel();
-        self.inbox().behind.push((behind, reply));
+        lock(&self.inbox).behind.push((behind, reply));
         self.wake.notify_one();
         synced
     }
@@ -137,21 +137,21 @@ impl MaintenanceHandle {
 
     /// Whether a sync or a rebuild of this partition is running.
     pub fn works_on(&self, partition: u32) -> bool {
-        self.at_work.lock().unwrap_or_else(PoisonError::into_inner).contains(&partition)
+        lock(&self.at_work).contains(&partition)
     }
 
     /// Sets the partitions that are being synced or rebuilt.
     pub(super) fn set_at_work(&self, partitions: BTreeSet<u32>) {
-        *self.at_work.lock().unwrap_or_else(PoisonError::into_inner) = partitions;
+        *lock(&self.at_work) = partitions;
     }
 
     /// The moving partitions of this node: totals, and those that are being worked on.
     pub fn transfers(&self) -> (TransferTotals, Vec<Transfer>) {
-        self.transfers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.transfers).clone()
     }
 
     pub(super) fn set_transfers(&self, totals: TransferTotals, transfers: Vec<Transfer>) {
-        *self.transfers.lock().unwrap_or_else(PoisonError::into_inner) = (totals, transfers);
+        *lock(&self.transfers) = (totals, transfers);
     }
 
     /// Waits for a request.
@@ -161,21 +161,16 @@ impl MaintenanceHandle {
 
     /// Takes the requests.
     pub(super) fn take(&self) -> Inbox {
-        mem::take(&mut *self.inbox())
+        mem::take(&mut *lock(&self.inbox))
     }
 
     pub(super) fn seen(&self) -> StatusSnapshot {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.seen)
     }
 
     /// Updates the status.
     pub(super) fn show(&self, change: impl FnOnce(&mut StatusSnapshot)) {
-        change(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-
-    fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        // The requests are valid even after a panic.
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        change(&mut lock(&self.seen));
     }
 }
 

@@ -78,16 +78,16 @@ pub(super) struct Links {
 }
 
 #[derive(Default)]
-struct Link {
+pub(super) struct Link {
     /// The node's capabilities, while there is a connection.
     capabilities: Option<Capabilities>,
     connection: Weak<PeerConnection>,
     /// Whether calls are accepted. Without a connection, they wait for an attempt to open one.
     is_reachable: bool,
     idle_pings: u32,
-    questions: VecDeque<(CallId, TreeRequest)>,
-    operations: VecDeque<(CallId, ReplicaRequest)>,
-    movements: VecDeque<(CallId, MoveRequest)>,
+    pub(super) questions: VecDeque<(CallId, TreeRequest)>,
+    pub(super) operations: VecDeque<(CallId, ReplicaRequest)>,
+    pub(super) movements: VecDeque<(CallId, MoveRequest)>,
     in_flight: usize,
     /// The factor for timeouts, and when it was set.
     slowdown: Option<(u32, Instant)>,
@@ -112,27 +112,6 @@ impl Links {
     pub(super) fn grow(&mut self, count: usize) {
         let count = count.max(self.links.len());
         self.links.resize_with(count, Link::default);
-    }
-
-    /// Queues a question for the next call; `false` if the node is unreachable.
-    pub(super) fn question(&mut self, to: NodeIndex, call: CallId, question: TreeRequest) -> bool {
-        let Some(link) = self.use_link(to) else { return false };
-        link.questions.push_back((call, question));
-        true
-    }
-
-    /// Queues an operation for the next call; `false` if the node is unreachable.
-    pub(super) fn operation(&mut self, to: NodeIndex, call: CallId, operation: ReplicaRequest) -> bool {
-        let Some(link) = self.use_link(to) else { return false };
-        link.operations.push_back((call, operation));
-        true
-    }
-
-    /// Queues a question about a moving partition for the next call; `false` if the node is unreachable.
-    pub(super) fn movement(&mut self, to: NodeIndex, call: CallId, question: MoveRequest) -> bool {
-        let Some(link) = self.use_link(to) else { return false };
-        link.movements.push_back((call, question));
-        true
     }
 
     /// Takes the calls that can be sent.
@@ -180,7 +159,7 @@ impl Links {
     }
 
     /// The link for a call, unless the node is unreachable. Has its connection opened if necessary.
-    fn use_link(&mut self, node: NodeIndex) -> Option<&mut Link> {
+    pub(super) fn use_link(&mut self, node: NodeIndex) -> Option<&mut Link> {
         let link = self.link(node).filter(|link| link.is_reachable)?;
         link.idle_pings = 0;
         if link.capabilities.is_none() {

@@ -5,7 +5,7 @@ use std::{mem, sync::Arc};
 
 use dynamo::{
     coordinator::CallId,
-    hint::{HintKey, HintOperation},
+    hint::HintKey,
     ident::NodeId,
     maintenance::round_of,
     replica::{ReplicaReply, ReplicaRequest},
@@ -18,9 +18,10 @@ use super::{MaintenanceHandle, read_all};
 /// Requests that have not been executed yet.
 #[derive(Default)]
 pub(crate) struct Local {
-    reads: Vec<(CallId, ReplicaRequest)>,
-    writes: Vec<Vec<Submission>>,
-    hints: Vec<HintSubmission>,
+    pub(super) reads: Vec<(CallId, ReplicaRequest)>,
+    /// By shard.
+    pub(super) writes: Vec<Vec<Submission>>,
+    pub(super) hints: Vec<HintSubmission>,
 }
 
 /// An answer, and the call that it is for.
@@ -29,21 +30,6 @@ pub(super) type Answered = (CallId, RoundAnswer);
 impl Local {
     pub(super) fn new(shards: usize) -> Self {
         Self { writes: (0..shards).map(|_| Vec::new()).collect(), ..Self::default() }
-    }
-
-    /// Queues a read.
-    pub(super) fn read(&mut self, call: CallId, operation: ReplicaRequest) {
-        self.reads.push((call, operation));
-    }
-
-    /// Queues a write.
-    pub(super) fn write(&mut self, shard: usize, submission: Submission) {
-        self.writes[shard].push(submission);
-    }
-
-    /// Queues a change of the hints.
-    pub(super) fn hint(&mut self, call: CallId, operation: HintOperation) {
-        self.hints.push(HintSubmission { token: Some(call.0), operation });
     }
 
     /// Executes the queued requests. Reads are answered at once; the results of writes arrive in the completion queues,

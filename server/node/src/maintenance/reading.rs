@@ -41,8 +41,7 @@ pub fn read_all(
 }
 
 /// Like [`read_all`], for worker threads: reads that may wait for the disk are [deferred](store::is_deferred). Repeat
-/// those with [`read_prefetched`] after a [`prefetch`]. A worker reads for clients, so its reads protect entries from
-/// eviction.
+/// those with [`read_prefetched`]. A worker reads for clients, so its reads protect entries from eviction.
 pub(crate) fn read_warm(
     store: &Store,
     maintenance: &MaintenanceHandle,
@@ -52,13 +51,17 @@ pub(crate) fn read_warm(
     read_from(store.snapshot().without_waiting().noting_reads(), store, maintenance, operations, results);
 }
 
-pub(crate) fn read_prefetched(
+pub(crate) async fn read_prefetched(
     store: &Store,
     maintenance: &MaintenanceHandle,
     operations: &[ReplicaRequest],
-    results: &mut Vec<ReplicaReply>,
-) {
-    read_from(store.snapshot().noting_reads(), store, maintenance, operations, results);
+) -> Vec<ReplicaReply> {
+    let mut results = Vec::with_capacity(operations.len());
+    match prefetch(store, operations.iter().map(|operation| operation.store_key)).await {
+        Ok(()) => read_from(store.snapshot().noting_reads(), store, maintenance, operations, &mut results),
+        Err(failure) => results.resize(operations.len(), ReplicaReply::Failed(failure)),
+    }
+    results
 }
 
 /// Brings as many records into memory as one batch may read. Fails with `overloaded` if the disk is far behind.

@@ -1,8 +1,9 @@
 //! This node as a Paxos acceptor for layouts: promises and accepted layouts are durable before they are answered, so that no restart makes
 //! it vote twice.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use control::lock;
 use dynamo::{
     acceptor::{Acceptor, AcceptorReply},
     operation::{ErrorCode, Failure},
@@ -25,9 +26,9 @@ impl Membership {
     fn vote_now(&self, request: &BallotRequest) -> Result<AcceptorReply, Failure> {
         let unsaved = |error: store::OpenError| {
             let message = format!("could not read or persist this node's acceptor state: {error}; it did not vote");
-            Failure::with_message(ErrorCode::Internal, message)
+            Failure::new(ErrorCode::Internal, message)
         };
-        let mut held = self.acceptor.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.acceptor.0);
         let newest = self.layout();
         let before = match held.take() {
             Some(acceptor) => acceptor,

@@ -2,13 +2,9 @@
 //! assigns to this node, and publishes it to all threads that route requests. The Paxos decision itself happens
 //! elsewhere; the caller guarantees that the layout was decided.
 
-use std::{
-    cell::LazyCell,
-    collections::BTreeSet,
-    sync::{Arc, PoisonError},
-};
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
-use control::ClusterState;
+use control::{ClusterState, lock};
 use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
@@ -27,9 +23,8 @@ use crate::process::clock::wall_ms;
 /// changes can still apply them one by one.
 const LAYOUTS_KEPT: u64 = 32;
 
-/// Maximum number of layouts to keep for an audit (the check that precedes purging tombstones). It needs those since
-/// the previous audit to determine which data an unreachable node may hold. After more changes than this, such a node
-/// blocks purging in all partitions.
+/// Maximum number of layouts to keep for an audit. It needs those since the previous audit to determine which data an
+/// unreachable node may hold. After more changes than this, such a node blocks purging in all partitions.
 const AUDIT_LAYOUTS_MAX: u64 = 256;
 
 /// Maximum encoded size of the layouts that are kept for change feeds, whose consumers use them to find a partition's
@@ -40,7 +35,7 @@ impl Membership {
     /// Applies the next layout, and blocks until it is durable and the store has adopted its partitions. Applying a
     /// layout twice is not an error. After a failure, the layout is still decided, and is fetched again.
     pub fn apply_layout(&self, layout: Layout) -> Result<(), Failure> {
-        let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.deciding);
         let known = self.ring_snapshot();
         if layout.epoch <= known.ring.epoch() {
             return same_history(&known.ring, &layout);
@@ -69,7 +64,7 @@ impl Membership {
     /// and these are fetched afterward. All other local partitions belong to owner sets that the new layout shows to be
     /// retired.
     pub fn skip_to_layout(&self, layout: Layout) -> Result<(), Failure> {
-        let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.deciding);
         let known = self.ring_snapshot();
         if layout.epoch <= known.ring.epoch() {
             return same_history(&known.ring, &layout);
@@ -96,15 +91,15 @@ impl Membership {
         if is_added && self.partition_statuses().iter().any(|row| !row.is_moved && row.records > 0) {
             return Err(self.rejected(self.id, &PeerRejection::REMOVED));
         }
-        layout.check().map_err(|error| refused(ErrorCode::InvalidRequest, error.to_string()))
+        layout.check().map_err(|error| Failure::new(ErrorCode::InvalidRequest, error.to_string()))
     }
 
     /// Adds a layout that is older than the oldest one here: a node that joined later needs it to know the earlier owners of partitions.
     /// Blocks.
     pub fn backfill_layout(&self, layout: Layout) -> Result<(), Failure> {
-        let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.deciding);
         let known = self.ring_snapshot();
-        layout.check().map_err(|error| refused(ErrorCode::InvalidRequest, error.to_string()))?;
+        layout.check().map_err(|error| Failure::new(ErrorCode::InvalidRequest, error.to_string()))?;
         let (layout, mut ring) = (Arc::new(layout), (*known.ring).clone());
         match ring.prepend(Arc::clone(&layout)) {
             Err(LayoutMismatch::Old) => return Ok(()),
@@ -120,7 +115,7 @@ impl Membership {
     /// For when partitions of the newest layout are missing in the store: the store follows the ring once more, and the threads that work
     /// with partitions are notified. Blocks.
     pub(crate) fn adopt_again(&self) {
-        let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.deciding);
         let known = self.ring_snapshot();
         match self.adopt(&known) {
             Ok(()) => self.publish(known.next(Arc::clone(&known.ring), self.id)),
@@ -132,7 +127,7 @@ impl Membership {
 
     /// Deletes layouts that no partition here needs, except the newest [`LAYOUTS_KEPT`]. Blocks.
     pub fn forget_old_layouts(&self) -> Result<(), Failure> {
-        let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.deciding);
         self.forget()
     }
 
@@ -243,9 +238,7 @@ impl Membership {
 
     /// Logs if this node is not an active member of the ring.
     pub fn warn_if_not_active(&self) {
-        let layout = self.layout();
-        let member = layout.index_of(self.id).and_then(|index| layout.member(index));
-        match member.map(|member| member.state) {
+        match self.layout().member_with_id(self.id).map(|member| member.state) {
             Some(MemberState::Active) => {}
             Some(MemberState::Leaving) => {
                 tracing::warn!("this node is leaving the ring: its data is moving to the new owners")
@@ -288,7 +281,7 @@ fn gone(ring: &Ring) -> BTreeSet<NodeId> {
 /// Checks that a layout equals the one that was decided earlier for its epoch.
 fn same_history(ring: &Ring, layout: &Layout) -> Result<(), Failure> {
     match ring.layout(layout.epoch) {
-        Some(here) if here.hash() != layout.hash() => Err(refused(
+        Some(here) if here.hash() != layout.hash() => Err(Failure::new(
             ErrorCode::Internal,
             format!(
                 "two different layouts were committed for epoch {}; this one was not applied. Please report this bug",
@@ -305,15 +298,11 @@ fn misfitting(layout: &Layout, misfit: LayoutMismatch) -> Failure {
         LayoutMismatch::Gap { wanted } => format!("this node is missing layout {wanted}"),
         LayoutMismatch::Old => "this node has a newer one".to_owned(),
     };
-    refused(ErrorCode::StaleView, format!("cannot apply layout {} on this node: {why}", layout.epoch))
-}
-
-fn refused(code: ErrorCode, message: String) -> Failure {
-    Failure::with_message(code, message)
+    Failure::new(ErrorCode::StaleView, format!("cannot apply layout {} on this node: {why}", layout.epoch))
 }
 
 fn unsaved(error: &OpenError) -> Failure {
-    refused(
+    Failure::new(
         ErrorCode::Internal,
         format!("could not persist the layout on this node: {error}; it will be fetched again"),
     )

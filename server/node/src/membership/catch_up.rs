@@ -62,10 +62,7 @@ pub async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: MoveReque
             .offload(&node.store, move |store| store.read_range(&view, after, bytes_max))
             .await
             .unwrap_or_else(MoveAnswer::Failed),
-        MoveQuery::Adopt => match adopt_view(node, view).await {
-            Ok(answer) => answer,
-            Err(failure) => MoveAnswer::Failed(failure),
-        },
+        MoveQuery::Adopt => adopt_view(node, view).await.unwrap_or_else(MoveAnswer::Failed),
     }
 }
 
@@ -82,7 +79,7 @@ pub async fn adopt_view(node: &Arc<Membership>, view: View) -> Result<MoveAnswer
     }
     match node.store.write(WriteOperation::Move(MoveOperation::Adopt { view })).await? {
         ReplicaReply::Moved { .. } => Ok(partition_status(node, &view)),
-        ReplicaReply::Stale(mine) => Err(Failure::with_message(
+        ReplicaReply::Stale(mine) => Err(Failure::new(
             ErrorCode::StaleView,
             format!(
                 "this node has 2^{} partitions, and the request assumes 2^{}; nothing was done. Fetch the ring and \
@@ -120,13 +117,10 @@ pub async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure
     let arrived = changes.wait_for(|known| !is_newer_view(view, &known.ring));
     match timeout(LAYOUT_TIMEOUT, arrived).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(Failure {
-            retryable: true,
-            ..Failure::with_message(
-                ErrorCode::StaleView,
-                format!("this node is still fetching layout {}; nothing was done. Try again", view.hi),
-            )
-        }),
+        Ok(Err(_)) | Err(_) => Err(Failure::new(
+            ErrorCode::StaleView,
+            format!("this node is still fetching layout {}; nothing was done. Try again", view.hi),
+        )),
     }
 }
 

@@ -4,12 +4,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use control::lock;
 use dynamo::{
     cluster_time::{ClusterTime, Reading, is_suspicious},
     ident::NodeId,
@@ -130,7 +131,7 @@ impl ClusterClock {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut ClusterTime, Reading) -> T) -> T {
-        let (mut time, now) = (self.lock(), read_together());
+        let (mut time, now) = (lock(&self.time), read_together());
         let (was_corrected, next_sample) = (is_outvoted(&time), time.next_sample());
         time.observe(now);
         let result = change(&mut time, now);
@@ -170,10 +171,6 @@ impl ClusterClock {
         }
         result
     }
-
-    fn lock(&self) -> MutexGuard<'_, ClusterTime> {
-        self.time.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Membership {
@@ -197,7 +194,7 @@ pub(crate) fn disputed(dispute_ms: u64) -> Failure {
          expired; nothing was done. Synchronize the clocks with NTP, or start another node",
         dispute_ms as f64 / 1e3
     );
-    Failure::with_message(ErrorCode::Unavailable, message)
+    Failure::new(ErrorCode::Unavailable, message)
 }
 
 fn is_outvoted(time: &ClusterTime) -> bool {

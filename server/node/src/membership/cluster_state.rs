@@ -159,11 +159,11 @@ impl ClusterState for Membership {
             let (name, newest) = (&self.config.name, before.supported);
             let message =
                 format!("node {name} supports cluster version {newest}, not {needed}; nothing was changed. Upgrade it");
-            return Err(Failure::with_message(ErrorCode::Unsupported, message));
+            return Err(Failure::new(ErrorCode::Unsupported, message));
         }
         if settings.encode().len() > SETTINGS_BYTES_MAX {
             let message = format!("the cluster settings would exceed {SETTINGS_BYTES_MAX} bytes; nothing was changed");
-            return Err(Failure::with_message(ErrorCode::TooLarge, message));
+            return Err(Failure::new(ErrorCode::TooLarge, message));
         }
         for step in before.steps_to(needed) {
             match step {

@@ -3,9 +3,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use control::lock;
 use dynamo::layout::delta::Delta;
 
 use super::RingSnapshot;
@@ -21,7 +22,7 @@ impl RingSnapshot {
     pub(crate) fn delta_from(&self, epoch: u64, hash: &[u8]) -> Option<Arc<Delta>> {
         let old = self.ring.layout(epoch).filter(|old| old.epoch < self.layout().epoch)?;
         // Hold the lock while computing, because concurrent clients need the same delta.
-        let mut deltas = self.deltas.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut deltas = lock(&self.deltas.0);
         let make = || Delta::between(old, self.layout()).filter(|delta| delta.is_worth_it(self.layout())).map(Arc::new);
         let delta = deltas.entry(epoch).or_insert_with(make).clone();
         delta.filter(|delta| *hash == delta.from_hash)

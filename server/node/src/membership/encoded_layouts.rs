@@ -3,11 +3,12 @@
 //! none for a long time.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use control::lock;
 use dynamo::{
     layout::{Layout, delta::Delta},
     operation::{ErrorCode, Failure},
@@ -50,7 +51,7 @@ impl EncodedLayoutCache {
         let epoch = if question.epoch == 0 { newest } else { question.epoch };
         let unknown = || {
             let message = format!("this node has no layout for epoch {epoch}; its latest is {newest}");
-            Failure::with_message(ErrorCode::StaleView, message)
+            Failure::new(ErrorCode::StaleView, message)
         };
         let layout = ring.layout(epoch).ok_or_else(unknown)?;
         // A request past the end is only a poll for the newest epoch, which may come every half second.
@@ -69,13 +70,13 @@ impl EncodedLayoutCache {
 
     /// Drops encodings that were not requested for a while.
     pub fn forget_idle(&self) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.0);
         kept.retain(|encoded| encoded.asked_at.elapsed() < KEPT_FOR);
     }
 
     fn bytes(&self, epoch: u64, form: Form, make: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
         // Held during the encoding: other nodes that ask meanwhile need the same bytes.
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.0);
         let known = kept.iter().position(|encoded| (encoded.epoch, encoded.form) == (epoch, form));
         let mut encoded = match known {
             Some(at) => kept.remove(at),

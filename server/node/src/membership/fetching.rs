@@ -123,7 +123,7 @@ impl<Ask: AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> Source<'_, Ask
             "layout {epoch} from node {} can't be used: {why}; nothing was applied, trying other nodes",
             self.name
         );
-        Failure::with_message(ErrorCode::Internal, message)
+        Failure::new(ErrorCode::Internal, message)
     }
 }
 

@@ -12,12 +12,9 @@
 //!
 //! A node does not check itself: its peers do, and reject it.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::Mutex};
 
+use control::lock;
 use dynamo::ident::NodeId;
 
 use store::{OpenError, Store};
@@ -137,17 +134,17 @@ impl KnownPeers {
 
     /// Whether no peer has ever connected.
     pub fn is_empty(&self) -> bool {
-        self.memory().known.is_empty()
+        lock(&self.memory).known.is_empty()
     }
 
     /// The data directory that a node had before, if it is not this one.
     pub fn former_directory(&self, node: NodeId, directory: u128) -> Option<u128> {
-        self.memory().known.get(&node).map(|known| known.directory).filter(|known| *known != directory)
+        lock(&self.memory).known.get(&node).map(|known| known.directory).filter(|known| *known != directory)
     }
 
     /// Accepts a peer, or rejects one that has lost data. No data may be exchanged with it until it [`Self::is_durable`].
     pub(super) fn admit(&self, node: NodeId, claim: &DirectoryState<'_>) -> Result<(), PeerRejection> {
-        let mut memory = self.memory();
+        let mut memory = lock(&self.memory);
         if let Some(after) = judge(memory.known.get(&node), claim)? {
             memory.unflushed.insert(node, after.process);
             memory.known.insert(node, after);
@@ -158,32 +155,32 @@ impl KnownPeers {
     /// Remembers a former member forever, from the next flush on.
     pub(super) fn note_removed(&self, node: NodeId) {
         let record = PeerRecord { directory: DIRECTORY_REMOVED, process: ProcessId::default(), positions: Vec::new() };
-        self.memory().known.insert(node, record);
+        lock(&self.memory).known.insert(node, record);
     }
 
     pub(super) fn is_removed(&self, node: NodeId) -> bool {
-        self.memory().known.get(&node).is_some_and(|known| known.directory == DIRECTORY_REMOVED)
+        lock(&self.memory).known.get(&node).is_some_and(|known| known.directory == DIRECTORY_REMOVED)
     }
 
     pub(super) fn is_durable(&self, node: NodeId) -> bool {
-        !self.memory().unflushed.contains_key(&node)
+        !lock(&self.memory).unflushed.contains_key(&node)
     }
 
     /// The latest process of a node, if one has connected.
     pub fn process_of(&self, node: NodeId) -> Option<ProcessId> {
-        self.memory().known.get(&node).map(|known| known.process).filter(|process| !process.is_unsaid())
+        lock(&self.memory).known.get(&node).map(|known| known.process).filter(|process| !process.is_unsaid())
     }
 
     /// Whether this is the latest process of a node; also true when the node does not report its process.
     pub fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
         process.is_unsaid()
             || self.is_removed(node)
-            || self.memory().known.get(&node).is_none_or(|known| known.process == process)
+            || lock(&self.memory).known.get(&node).is_none_or(|known| known.process == process)
     }
 
     /// A peer reported how many changes its store has made durable.
     pub(crate) fn note_positions(&self, node: NodeId, process: ProcessId, positions: &[u64]) {
-        let memory = &mut *self.memory();
+        let memory = &mut *lock(&self.memory);
         if let Some(known) = memory.known.get_mut(&node)
             && known.process == process
         {
@@ -198,30 +195,22 @@ impl KnownPeers {
 
     /// Returns whether a save is due.
     fn count_period(&self) -> bool {
-        let mut memory = self.memory();
+        let mut memory = lock(&self.memory);
         memory.periods += 1;
         memory.is_unsaved && memory.periods >= memory.known.len().div_ceil(PEERS_PER_SAVE)
     }
 
     /// Has the whole table written.
     pub(super) fn flush<E>(&self, write: impl FnOnce(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let _order = self.order();
+        let _order = lock(&self.order);
         let (bytes, written) = {
-            let mut memory = self.memory();
+            let mut memory = lock(&self.memory);
             (memory.is_unsaved, memory.periods) = (false, 0);
             (encode(self.me.start(), &memory.known), memory.unflushed.clone())
         };
-        write(&bytes).inspect_err(|_| self.memory().is_unsaved = true)?;
-        self.memory().unflushed.retain(|node, process| written.get(node) != Some(process));
+        write(&bytes).inspect_err(|_| lock(&self.memory).is_unsaved = true)?;
+        lock(&self.memory).unflushed.retain(|node, process| written.get(node) != Some(process));
         Ok(())
-    }
-
-    fn order(&self) -> MutexGuard<'_, ()> {
-        self.order.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

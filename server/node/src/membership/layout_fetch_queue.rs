@@ -1,13 +1,9 @@
 //! A queue of the ring layouts that peers have reported and this node still has to fetch. Any thread can add to it
-//! without waiting, and one task does the fetching. Repeated reports of an epoch (layout version) cause only one
-//! request.
+//! without waiting, and one task does the fetching. Repeated reports of an epoch cause only one request.
 
-use std::{
-    collections::BTreeSet,
-    mem,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, mem, sync::Mutex};
 
+use control::lock;
 use dynamo::ident::NodeId;
 use tokio::sync::Notify;
 
@@ -34,7 +30,7 @@ impl LayoutFetchQueue {
     /// Requests the layout of an epoch; `from` is a node that has it.
     pub(crate) fn add(&self, epoch: u64, from: Option<NodeId>) {
         let is_new = {
-            let wanted = &mut *self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+            let wanted = &mut *lock(&self.wanted);
             let is_newer = epoch > wanted.epoch;
             if is_newer {
                 *wanted = LayoutWanted { epoch, sources: BTreeSet::new() };
@@ -54,7 +50,7 @@ impl LayoutFetchQueue {
 
     /// Takes the current request.
     pub fn take(&self) -> LayoutWanted {
-        mem::take(&mut *self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
+        mem::take(&mut *lock(&self.wanted))
     }
 }
 

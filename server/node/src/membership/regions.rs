@@ -115,7 +115,7 @@ impl KnownRegions {
     /// Refuses what is only safe in a ring without other regions.
     pub fn check_unlinked(&self, advice: &str) -> Result<(), Failure> {
         let message = || format!("this cluster is one of several regions; nothing was done. {advice}");
-        if self.role().is_linked { Err(Failure::with_message(ErrorCode::InvalidRequest, message())) } else { Ok(()) }
+        if self.role().is_linked { Err(Failure::new(ErrorCode::InvalidRequest, message())) } else { Ok(()) }
     }
 
     /// Refuses an operator's ring change that the other regions rule out.
@@ -125,7 +125,7 @@ impl KnownRegions {
             Change::Replicas(n) if self.get().is_some_and(|known| !known.allows_replicas(*n)) => {
                 let message =
                     format!("all regions together may have at most {OWNERS_MAX} replicas of a key; nothing was done");
-                Err(Failure::with_message(ErrorCode::InvalidRequest, message))
+                Err(Failure::new(ErrorCode::InvalidRequest, message))
             }
             _ => Ok(()),
         }
@@ -152,6 +152,6 @@ impl Membership {
         let primary = known.list.name(known.list.primary);
         let message =
             format!("a strong bucket can be scanned, listed and watched only in the primary region, {primary}");
-        Err(Failure::with_message(ErrorCode::Unsupported, message))
+        Err(Failure::new(ErrorCode::Unsupported, message))
     }
 }

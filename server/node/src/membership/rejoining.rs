@@ -22,8 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 impl Membership {
     /// Whether this node is out of the ring: it has finished leaving, was removed, or has not joined yet.
     pub fn has_left(&self) -> bool {
-        let layout = self.layout();
-        match layout.index_of(self.id).and_then(|index| layout.member(index)).map(|member| member.state) {
+        match self.layout().member_with_id(self.id).map(|member| member.state) {
             Some(MemberState::Active) => false,
             Some(MemberState::Leaving) => {
                 // A node that is being replaced may still have data that the ring needs.
@@ -79,7 +78,7 @@ impl Membership {
     /// wait for readiness before it commits.
     pub fn awaits_address_change(&self) -> bool {
         let layout = self.layout();
-        let me = layout.index_of(self.id).and_then(|index| layout.member(index));
+        let me = layout.member_with_id(self.id);
         !self.is_address_current.load(Ordering::Relaxed)
             && me.is_some_and(|me| !me.addresses.contains(&self.config.own_address()))
             && Policy::of(&self.settings()).is_some()

@@ -4,12 +4,12 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
 };
 
-use control::ClusterState;
+use control::{ClusterState, lock};
 use dynamo::{
     custody::Custody,
     ident::NodeId,
@@ -63,7 +63,7 @@ impl Versions {
     }
 
     pub(super) fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.heard)
     }
 }
 
@@ -100,14 +100,14 @@ impl Membership {
                 own.prepared,
                 release::NUMBER
             );
-            return Err(Failure::with_message(ErrorCode::Unavailable, message));
+            return Err(Failure::new(ErrorCode::Unavailable, message));
         }
         let message = format!(
             "node {name} runs a release that is too old for this cluster, which has version {version}. \
              No data is lost; start it with release {} on the same directory",
             release::NUMBER
         );
-        Err(Failure::with_message(ErrorCode::Corrupt, message))
+        Err(Failure::new(ErrorCode::Corrupt, message))
     }
 
     /// Records what a member runs, and raises the cluster version if that follows. Blocks if it does. Fails if this node must not exchange
@@ -183,6 +183,6 @@ impl Membership {
 
     pub(super) fn unsaved_version(&self, error: &dyn std::fmt::Display) -> Failure {
         let message = format!("node {} could not store the cluster version and settings: {error}", self.config.name);
-        Failure::with_message(ErrorCode::Internal, message)
+        Failure::new(ErrorCode::Internal, message)
     }
 }

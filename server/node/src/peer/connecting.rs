@@ -276,7 +276,7 @@ async fn open_at(
     let round_trip = sent.elapsed();
     let reply = response.get()?.get_reply()?;
     if hello.cluster != known.layout().cluster || hello.node != member.id {
-        return Err(ConnectError::PeerRejected(Failure::with_message(
+        return Err(ConnectError::PeerRejected(Failure::new(
             ErrorCode::WrongCluster,
             match hello.cluster == known.layout().cluster {
                 true => {
@@ -501,7 +501,7 @@ impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::RejectedByPeer(failure) => failure,
-            error => Self::with_message(ErrorCode::Unavailable, error.explain().1),
+            error => Self::new(ErrorCode::Unavailable, error.explain().1),
         }
     }
 }

@@ -3,9 +3,10 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use control::lock;
 use dynamo::{
     command::Command,
     coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
@@ -111,7 +112,7 @@ impl Relay {
             if outgoing.requests.is_empty() && outgoing.notices.is_empty() {
                 continue;
             }
-            let (Mail { requests, notices, request_bytes }, mut mail) = (mem::take(outgoing), mailbox.mail());
+            let (Mail { requests, notices, request_bytes }, mut mail) = (mem::take(outgoing), lock(&mailbox.mail));
             mail.notices.extend(notices);
             if mail.request_bytes < self.mailbox_bytes {
                 mail.request_bytes += request_bytes;
@@ -128,11 +129,7 @@ impl Relay {
 
 impl Mailbox {
     pub(crate) fn take(&self) -> Mail {
-        mem::take(&mut *self.mail())
-    }
-
-    fn mail(&self) -> MutexGuard<'_, Mail> {
-        self.mail.lock().unwrap_or_else(PoisonError::into_inner)
+        mem::take(&mut *lock(&self.mail))
     }
 }
 

@@ -15,15 +15,16 @@ use tokio::sync::watch;
 
 const LOG: &str = "server::lifecycle";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodePhase {
+    #[default]
     Serving,
     /// New requests are refused, requests in flight finish.
     Draining,
     Stopped,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Lifecycle {
     phase: watch::Sender<NodePhase>,
     has_failed: watch::Sender<bool>,
@@ -32,19 +33,6 @@ pub struct Lifecycle {
     sends_clients_away: AtomicBool,
     /// Why a peer rejected this node permanently.
     refusal: OnceLock<String>,
-}
-
-impl Default for Lifecycle {
-    /// The state of a node that is starting.
-    fn default() -> Self {
-        Self {
-            phase: watch::Sender::new(NodePhase::Serving),
-            has_failed: watch::Sender::new(false),
-            has_started: watch::Sender::new(false),
-            sends_clients_away: AtomicBool::new(false),
-            refusal: OnceLock::new(),
-        }
-    }
 }
 
 impl Lifecycle {

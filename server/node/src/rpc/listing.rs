@@ -31,7 +31,7 @@ pub(super) async fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Resul
 }
 
 pub(super) fn corrupt(error: ScanError) -> Failure {
-    Failure::with_message(ErrorCode::Corrupt, error.to_string())
+    Failure::new(ErrorCode::Corrupt, error.to_string())
 }
 
 /// Fails unless this node has a complete copy of the key's partition, and agrees with the caller on its owners. An
@@ -47,7 +47,7 @@ pub fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(),
             "the partition's owners may differ between epoch {} and epoch {epoch}; fetch the ring",
             layout.epoch
         );
-        return Err(Failure::with_message(ErrorCode::StaleView, message));
+        return Err(Failure::new(ErrorCode::StaleView, message));
     }
     listing::check_complete(&known, epoch, partition, |partition| driver.node.membership.is_complete(&known, partition))
 }

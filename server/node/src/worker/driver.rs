@@ -42,7 +42,6 @@ use dynamo::{
 };
 use schema::convert::{TraceContext, refusal};
 use store::{Completion, CompletionQueue, Flow, HintSubmission, Progress, Rejected, Submission};
-use tokio::sync::Notify;
 
 pub(crate) use self::clocks::sets_ttl;
 pub use self::counting::RangeRead;
@@ -67,7 +66,11 @@ use crate::{
     access::Identity,
     membership::RingSnapshot,
     peer::{LinkOwner, Links, OutgoingCall, Urgency},
-    process::{clock::wall_ms, counters::Counters, traces::TraceSpan},
+    process::{
+        clock::{Alarm, wall_ms},
+        counters::Counters,
+        traces::TraceSpan,
+    },
 };
 
 /// Maximum number of completed operations that still wait for late replies from replicas. Those replies serve only read
@@ -139,8 +142,7 @@ pub struct Driver {
     slow_log: SlowLog,
     /// The wait for this node's disk that was last passed to the coordinator.
     disk_told_ms: Cell<u32>,
-    /// Notified when the coordinator's next deadline is earlier than the one that the timer task waits for.
-    earlier: Notify,
+    alarm: Alarm,
     busy_poll: BusyPoll,
     sharing: Sharing,
 }
@@ -163,8 +165,6 @@ struct State {
     submissions: Vec<Vec<Submission>>,
     /// Hints of this round.
     hints: Vec<HintSubmission>,
-    /// The deadline that the timer task waits for.
-    armed: Option<Tick>,
     /// The connection whose operations begin in this step.
     flow: Flow,
     /// When the operations ended that end in this step.
@@ -226,7 +226,6 @@ impl Driver {
             results: Vec::new(),
             submissions: (0..node.store.identity().shards).map(|_| Vec::new()).collect(),
             hints: Vec::new(),
-            armed: None,
             flow: Flow::default(),
             ended_at: None,
             effects: Vec::new(),
@@ -246,7 +245,7 @@ impl Driver {
             version: Cell::new(ClusterVersion::OLDEST),
             slow_log: SlowLog::new(),
             disk_told_ms: Cell::new(0),
-            earlier: Notify::new(),
+            alarm: Alarm::default(),
         });
         driver.change_links(|_, links| links.follow(&known));
         driver.expect_versions(&known);
@@ -434,26 +433,13 @@ impl Driver {
 
     /// Wakes the coordinator at its deadlines, forever.
     pub(crate) async fn watch_deadlines(self: Rc<Self>) {
-        loop {
-            let next = {
-                let mut state = self.state.borrow_mut();
-                state.armed = state.coordinator.next_deadline();
-                state.armed
-            };
-            match next {
-                None => self.earlier.notified().await,
-                Some(next) => {
-                    let sleep = tokio::time::sleep_until(self.node.clock.instant_of(next).into());
-                    tokio::select! {
-                        () = sleep => self.advance(|now, state, effects| {
-                            state.coordinator.step(now, Input::Deadline, effects);
-                            state.coordinator.skip_ended_deadlines();
-                        }),
-                        () = self.earlier.notified() => {}
-                    }
-                }
-            }
-        }
+        let wake = || {
+            self.advance(|now, state, effects| {
+                state.coordinator.step(now, Input::Deadline, effects);
+                state.coordinator.skip_ended_deadlines();
+            });
+        };
+        self.alarm.run(self.node.clock, || self.state.borrow().coordinator.next_deadline(), wake).await;
     }
 
     /// Keeps the worker awake while events follow each other closely, forever.
@@ -494,11 +480,7 @@ impl Driver {
                 self.pass_to_regions(&mut state.region_work);
             }
             self.publish(&state.coordinator);
-            let next = state.coordinator.next_deadline();
-            if next.is_some_and(|next| state.armed.is_none_or(|armed| next < armed)) {
-                state.armed = next;
-                self.earlier.notify_one();
-            }
+            self.alarm.update(state.coordinator.next_deadline());
         }
         for departure in departures {
             self.send(departure);

@@ -6,12 +6,13 @@ use std::{
     collections::HashMap,
     hash::Hash,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
+use control::lock;
 use dynamo::{ident::StoreKey, tick::Tick};
 use reports::diagnosis::HotGroup;
 use schema::convert::{HOT_KEYS_MAX, HotKey, HotKeys};
@@ -76,7 +77,7 @@ impl HotKeyCounts {
             self.until.store(0, Ordering::Relaxed);
             return self.clear();
         }
-        let mut tally = locked(&self.workers[worker]);
+        let mut tally = lock(&self.workers[worker]);
         requests.into_iter().for_each(|request| tally.note(request));
     }
 
@@ -111,14 +112,14 @@ impl HotKeyCounts {
     /// The busiest entries of all workers together.
     fn highest<K: Clone + Eq + Hash>(&self, of: fn(&Tally) -> &Counted<K>) -> impl Iterator<Item = Entry> {
         let mut all = Counted::default();
-        self.workers.iter().for_each(|worker| all.add(of(&locked(worker))));
+        self.workers.iter().for_each(|worker| all.add(of(&lock(worker))));
         let mut hot: Vec<Entry> = all.0.into_values().collect();
         hot.sort_by(|one, other| other.operations().cmp(&one.operations()).then_with(|| one.name.cmp(&other.name)));
         hot.into_iter().take(HOT_KEYS_MAX)
     }
 
     fn clear(&self) {
-        self.workers.iter().for_each(|worker| *locked(worker) = Tally::default());
+        self.workers.iter().for_each(|worker| *lock(worker) = Tally::default());
     }
 }
 
@@ -191,10 +192,6 @@ impl Entry {
     fn operations(&self) -> u64 {
         self.reads + self.writes
     }
-}
-
-fn locked(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
-    tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::{
     cell::{Cell, RefCell},
     net::SocketAddr,
     rc::Rc,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use control::ClusterState;
+use control::{ClusterState, lock};
 use dynamo::{
     access::{Right, Role},
     command::Command,
@@ -27,8 +27,8 @@ use tokio::{
 use wire::{Certificate, StallLog};
 
 use super::{
-    CallOptions, ConnectionQuota, Driver, Intake, Results, StartedOperations, driver::sets_ttl,
-    local_writes::TrackedOperation, refusal,
+    CallOptions, ConnectionQuota, Driver, Intake, StartedOperations, driver::sets_ttl, local_writes::TrackedOperation,
+    refusal,
 };
 use crate::{
     access::{Caller, Origin, audit},
@@ -230,7 +230,7 @@ impl LocalCaller {
     /// Writes a refusal to the audit log, subject to a rate limit. `user` is `None` for invalid credentials.
     pub fn audit_refusal(&self, user: Option<&str>, what: &str) {
         let (from, log) = (self.origin.address, &self.driver.node.refusal_log);
-        let admitted = log.lock().unwrap_or_else(PoisonError::into_inner).admit(from.ip(), Instant::now());
+        let admitted = lock(log).admit(from.ip(), Instant::now());
         if let Some(suppressed) = admitted {
             let (client, what) = (self.interface, what.escape_debug());
             tracing::warn!(target: "audit", user, %from, client, suppressed, "audit: refused: {what}");
@@ -324,10 +324,7 @@ impl LocalCaller {
                 return vec![refusal(failure); count];
             }
         };
-        let mut replies = match results {
-            Results::Now(replies) => replies,
-            Results::Later(replies) => replies.await.unwrap_or_default(),
-        };
+        let mut replies = results.wait().await.unwrap_or_default();
         driver.node.client_latencies[driver.number].note(began.elapsed());
         intake.note_read(&buckets, &replies);
         replies.resize_with(count, || {

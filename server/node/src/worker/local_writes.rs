@@ -8,12 +8,13 @@
 
 use std::{
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use control::lock;
 use dynamo::{
     command::{Attempt, Attempts, Command, MARGIN_MS, margin_reduction_ms},
     ident::{OpId, STAMP_MIN},
@@ -70,7 +71,7 @@ impl WriteIds {
     /// Returns the reply for the caller, which reports whether any attempt may have been applied.
     pub(super) fn finish(&self, tracked: &TrackedOperation, reply: Reply) -> Reply {
         if let Some(lane) = tracked.lane {
-            self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
+            lock(&self.free_lanes).push(lane);
         }
         let outcome = match reply.outcome {
             Outcome::Failed(failure) if tracked.is_in_doubt => Outcome::Failed(failure.after_another()),
@@ -80,7 +81,7 @@ impl WriteIds {
     }
 
     fn take_lane(&self, now: u64) -> OpId {
-        let free = self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let free = lock(&self.free_lanes).pop();
         let last = free.unwrap_or_else(|| OpId::stamped(random(), STAMP_MIN));
         OpId::stamped(last.client, now.max(last.sequence.saturating_add(1)))
     }

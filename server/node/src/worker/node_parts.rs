@@ -1,16 +1,17 @@
 //! The components of a node that all its workers share, including the node-wide limits on connections and on operations
 //! and bytes in flight.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, AtomicUsize, Ordering},
+use std::{
+    ops::Deref,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
 
-use control::state::reaping::ReapState;
 use dynamo::command::SeenClocks;
 use reports::load::LoadHistory;
 use schema::convert::RepairStatus;
-use store::Store;
 
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
@@ -19,13 +20,10 @@ use super::{
     worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
 };
 use crate::{
-    access::Access,
-    config::Config,
     gossip::MembershipView,
-    maintenance::{self, LatencyHistogram, MaintenanceHandle},
-    membership::Membership,
-    peer::{Connector, PEER_BYTES_MAX},
-    process::{clock::Clock, counters::Counters, lifecycle::Lifecycle},
+    maintenance::{self},
+    peer::PEER_BYTES_MAX,
+    process::counters::Counters,
 };
 
 /// Maximum total number of operations that peers may have in flight here. Beyond it, this node replies `overloaded`,
@@ -41,18 +39,10 @@ const BACKLOG_BYTES_MAX: usize = 16 << 20;
 const SLOTS_PER_PEER: usize = 4;
 
 pub struct NodeParts {
-    pub config: Arc<Config>,
-    pub store: Arc<Store>,
-    pub clock: Clock,
-    pub lifecycle: Arc<Lifecycle>,
-    pub membership: Arc<Membership>,
+    /// The parts that maintenance has as well.
+    shared: Arc<maintenance::NodeParts>,
     /// The peers' liveness according to gossip.
     pub gossip: Arc<MembershipView>,
-    pub connector: Arc<Connector>,
-    pub access: Arc<Access>,
-    /// How the workers reach the maintenance thread.
-    pub maintenance: Arc<MaintenanceHandle>,
-    pub reaping: Arc<ReapState>,
     /// Read-locked while a change of a bucket's conflict rule holds records that it will write back. Tombstone purging
     /// waits for this lock, because those records could otherwise resurrect a deleted value.
     pub pruning: tokio::sync::RwLock<()>,
@@ -65,8 +55,6 @@ pub struct NodeParts {
     /// Counts of the most requested keys, collected on demand.
     pub hot_keys: HotKeyCounts,
     pub slow_requests: RecentSlowRequests,
-    /// Latencies of clients' calls and of the replica requests that they cause, by worker.
-    pub(crate) client_latencies: Arc<[LatencyHistogram]>,
     /// Limits what clients may have in flight.
     pub client_limit: Arc<AdmissionLimit>,
     /// Limits what other nodes may have in flight.
@@ -91,9 +79,17 @@ pub struct NodeParts {
     pub worker_tasks: WorkerTasks,
 }
 
+impl Deref for NodeParts {
+    type Target = maintenance::NodeParts;
+
+    fn deref(&self) -> &Self::Target {
+        &self.shared
+    }
+}
+
 impl NodeParts {
     /// Adds what the workers share among themselves to the parts that maintenance has as well.
-    pub fn new(parts: &maintenance::NodeParts, gossip: Arc<MembershipView>) -> Self {
+    pub fn new(parts: &Arc<maintenance::NodeParts>, gossip: Arc<MembershipView>) -> Self {
         let config = &parts.config;
         let workers = parts.client_latencies.len();
         Self {
@@ -122,19 +118,10 @@ impl NodeParts {
             is_polling: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
             worker_tasks: WorkerTasks::new(workers),
-            config: Arc::clone(config),
-            store: Arc::clone(&parts.store),
-            clock: parts.clock,
-            lifecycle: Arc::clone(&parts.lifecycle),
-            membership: Arc::clone(&parts.membership),
+            shared: Arc::clone(parts),
             gossip,
-            connector: Arc::clone(&parts.connector),
-            access: Arc::clone(&parts.access),
-            maintenance: Arc::clone(&parts.maintenance),
-            reaping: Arc::clone(&parts.reaping),
             pruning: tokio::sync::RwLock::default(),
             regions: RegionHandle::new(),
-            client_latencies: Arc::clone(&parts.client_latencies),
         }
     }
 

@@ -1,7 +1,7 @@
 //! One worker's metrics of client operations: counts by type of request and by outcome, and latencies. The counters of
 //! `status` have only the totals.
 
-use std::{array, time::Duration};
+use std::time::Duration;
 
 use dynamo::{
     layout::Level,
@@ -85,23 +85,12 @@ pub struct Ended {
 }
 
 /// The counts of one worker.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct OperationMetrics {
     counts: [[[Count; OUTCOMES.len()]; LEVELS.len()]; Kind::ALL.len()],
     durations: [LatencyHistogram; Kind::ALL.len()],
     /// Operations that were refused before anything was done, by the code of the error.
     refused: [Count; OUTCOMES.len()],
-}
-
-impl Default for OperationMetrics {
-    fn default() -> Self {
-        let counts = || array::from_fn(|_| array::from_fn(|_| Count::default()));
-        Self {
-            counts: array::from_fn(|_| counts()),
-            durations: Default::default(),
-            refused: array::from_fn(|_| Count::default()),
-        }
-    }
 }
 
 impl Kind {

@@ -15,7 +15,7 @@ use dynamo::{
 };
 use tokio::time::sleep;
 
-use super::{CallOptions, ConnectionQuota, Driver, Intake, Results, local_writes::TrackedOperation, refusal};
+use super::{CallOptions, ConnectionQuota, Driver, Intake, local_writes::TrackedOperation, refusal};
 use crate::process::clock::wall_ms;
 
 /// The timeout of one attempt. Write throttling may use up part of it.
@@ -95,9 +95,8 @@ impl OwnOperations {
             operations.len(),
         );
         let operations = operations.into_iter().map(|operation| Ok(operation.into())).collect();
-        let mut replies = match self.0.begin(terms, count, |_| Ok(operations)).map(|begun| begun.results) {
-            Ok(Results::Now(replies)) => replies,
-            Ok(Results::Later(replies)) => replies.await.unwrap_or_default(),
+        let mut replies = match self.0.begin(terms, count, |_| Ok(operations)) {
+            Ok(begun) => begun.results.wait().await.unwrap_or_default(),
             Err(failure) => vec![refusal(failure); count],
         };
         replies.resize_with(count, || {

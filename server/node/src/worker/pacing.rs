@@ -6,12 +6,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
+use control::lock;
 use dynamo::tick::Tick;
 
 /// The length of a pause, as a multiple of the round's. Rounds cannot overlap their flushes, so they need more than a
@@ -59,22 +60,18 @@ impl Pacing {
 
     /// Returns when a background call should check again; `None` if it may run now.
     pub(super) fn paused_until(&self, now: Instant, tick: Tick) -> Option<Instant> {
-        (tick.0 < self.foreground_until.load(Relaxed)).then(|| self.round().paused_until(now))?
+        (tick.0 < self.foreground_until.load(Relaxed)).then(|| lock(&self.round).paused_until(now))?
     }
 
     pub(super) fn run(self: &Arc<Self>, now: Instant) -> Running {
-        self.round().join(now);
+        lock(&self.round).join(now);
         Running(Arc::clone(self))
-    }
-
-    fn round(&self) -> MutexGuard<'_, Round> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.round().leave(Instant::now());
+        lock(&self.0.round).leave(Instant::now());
     }
 }
 
@@ -107,7 +104,7 @@ impl Round {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Instant, Pacing, Tick};
+    use super::{Duration, Instant, Pacing, Tick, lock};
 
     #[test]
     fn a_pause_depends_only_on_the_last_round_and_on_foreground_calls() {
@@ -116,10 +113,10 @@ mod tests {
         pacing.note_foreground(Tick(0));
         for (start, end, next) in [(0, 10, 25), (25, 9_000, 9_500), (9_500, 9_510, 9_525)] {
             assert_eq!(pacing.paused_until(at(start), Tick(0)), None);
-            pacing.round().join(at(start));
+            lock(&pacing.round).join(at(start));
             assert_eq!(pacing.paused_until(at(start + 1), Tick(0)), None, "others join the round");
             assert_eq!(pacing.paused_until(at(end), Tick(0)), Some(at(next)));
-            pacing.round().leave(at(end));
+            lock(&pacing.round).leave(at(end));
             assert_eq!([249, 250].map(|tick| pacing.paused_until(at(end), Tick(tick))), [Some(at(next)), None]);
         }
     }

@@ -38,6 +38,16 @@ struct Batch<R, C> {
     companion: C,
 }
 
+impl<R> Results<R> {
+    /// `None` if the node has stopped.
+    pub(crate) async fn wait(self) -> Option<Vec<R>> {
+        match self {
+            Self::Now(results) => Some(results),
+            Self::Later(results) => results.await.ok(),
+        }
+    }
+}
+
 impl<R, C> PendingCalls<R, C> {
     pub(crate) fn new() -> Self {
         Self { waiting: Slab::new() }

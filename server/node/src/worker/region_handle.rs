@@ -3,14 +3,17 @@
 
 use std::{
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicUsize, Ordering},
     },
     time::Instant,
 };
 
 use bytes::Bytes;
-use control::regions::{Call, LinkReport, Origin, Response};
+use control::{
+    lock,
+    regions::{Call, LinkReport, Origin, Response},
+};
 use dynamo::{
     coordinator::LocalWrite,
     ident::StoreKey,
@@ -73,7 +76,7 @@ impl RegionHandle {
     }
 
     pub fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<Message>> {
-        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.receiver).take()
     }
 
     pub fn stream(&self, mut records: Vec<(StoreKey, Option<Bytes>)>) {

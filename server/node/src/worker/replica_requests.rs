@@ -23,7 +23,7 @@ use super::{
     pending_calls::{PendingCalls, Results, Ticket},
 };
 use crate::{
-    maintenance::{prefetch, read_prefetched, read_warm},
+    maintenance::{read_prefetched, read_warm},
     membership::catch_up,
     process::counters::Counters,
 };
@@ -52,7 +52,7 @@ impl Sender {
     /// purged. The writes must be submitted before this thread does anything else.
     pub fn may_write(&self, node: &NodeParts, layout: &Layout) -> bool {
         let known = self.index.and_then(|index| layout.member(index)).filter(|member| member.id == self.id);
-        let member = known.or_else(|| layout.member(layout.index_of(self.id)?));
+        let member = known.or_else(|| layout.member_with_id(self.id));
         let departure = || node.membership.departure_of(self.id);
         reap::admits_sender(member.map(|member| member.state), departure, (self.epoch, layout.epoch))
             && node.reaping.participant().admits(self.id, self.mark, self.epoch)
@@ -243,11 +243,7 @@ impl ReplicaRequests {
 
     async fn read_after_prefetch(driver: Rc<Driver>, cold: Vec<(Ticket, ReplicaRequest)>) {
         let (tickets, operations): (Vec<Ticket>, Vec<ReplicaRequest>) = cold.into_iter().unzip();
-        let (node, mut results) = (&driver.node, Vec::with_capacity(tickets.len()));
-        match prefetch(&node.store, operations.iter().map(|operation| operation.store_key)).await {
-            Ok(()) => read_prefetched(&node.store, &node.maintenance, &operations, &mut results),
-            Err(failure) => results.resize(tickets.len(), ReplicaReply::Failed(failure)),
-        }
+        let results = read_prefetched(&driver.node.store, &driver.node.maintenance, &operations).await;
         let (merges, mut waiting) = (&driver.replica_requests, driver.replica_requests.waiting.borrow_mut());
         for (ticket, result) in tickets.into_iter().zip(results) {
             waiting.put(ticket, merges.counted(result));

@@ -1,5 +1,4 @@
-//! Describes a client request for metrics and reports: its kind, and the key, key range or group (keys stored together,
-//! like a Cassandra partition) that it targets.
+//! Describes a client request for metrics and reports: its kind, and the key, key range or group that it targets.
 
 use dynamo::{
     feed::log::ALL_BUCKETS,

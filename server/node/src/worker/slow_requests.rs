@@ -1,10 +1,8 @@
 //! The node's latest slow requests, in memory, for `quorate slow`.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
+use control::lock;
 use reports::diagnosis::{SlowRequest, SlowRequests};
 
 /// Maximum number of requests to keep. With the longest names, they take about 500 KB.
@@ -22,7 +20,7 @@ struct Recent {
 
 impl RecentSlowRequests {
     pub(super) fn add(&self, request: SlowRequest) {
-        let mut recent = self.lock();
+        let mut recent = lock(&self.0);
         recent.requests.truncate(REQUESTS_MAX - 1);
         recent.requests.push_front(request);
         recent.total += 1;
@@ -30,16 +28,12 @@ impl RecentSlowRequests {
 
     /// The number of slow requests since the node started.
     pub fn total(&self) -> u64 {
-        self.lock().total
+        lock(&self.0).total
     }
 
     pub fn report(&self, threshold_ms: u32) -> SlowRequests {
-        let recent = self.lock();
+        let recent = lock(&self.0);
         SlowRequests { threshold_ms, total: recent.total, requests: recent.requests.iter().cloned().collect() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Recent> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

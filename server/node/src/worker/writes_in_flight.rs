@@ -3,10 +3,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use control::lock;
 use dynamo::{command::Command, operation::Failure};
 
 #[derive(Debug, Default)]
@@ -36,7 +37,7 @@ impl WritesInFlight {
     }
 
     pub fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
-        let mut calls = self.lock();
+        let mut calls = lock(&self.0);
         calls.begun += 1;
         let number = calls.begun;
         calls.running.insert(number, bucket);
@@ -46,21 +47,17 @@ impl WritesInFlight {
     /// Returns the number of calls that have begun, and the sequence number up to which all calls that write to
     /// `bucket` (any bucket if `None`) have finished.
     pub fn counts(&self, bucket: Option<&[u8]>) -> (u64, u64) {
-        let calls = self.lock();
+        let calls = lock(&self.0);
         let mut running = calls.running.iter();
         let oldest =
             running.find(|(_, written)| written.as_deref().zip(bucket).is_none_or(|(one, other)| one == other));
         (calls.begun, oldest.map_or(calls.begun, |(number, _)| number - 1))
     }
-
-    fn lock(&self) -> MutexGuard<'_, Calls> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for WriteCall {
     fn drop(&mut self) {
-        self.calls.lock().running.remove(&self.number);
+        lock(&self.calls.0).running.remove(&self.number);
     }
 }
 

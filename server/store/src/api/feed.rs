@@ -137,7 +137,7 @@ impl Store {
                 "the change feed of bucket {bucket} is not enabled; nothing was read. Enable it with the bucket option \
                  `feed`, as in `quorate bucket set {bucket} --feed 1d`"
             );
-            return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
         };
         let heads = self.shards().map(|shard| {
             let heads = shard.feed_logs.heads();

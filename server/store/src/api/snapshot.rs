@@ -268,7 +268,7 @@ fn answer(operation: &ReplicaRequest, digest: u128, record: impl FnOnce() -> Loo
 }
 
 fn read_failure(error: &heed::Error) -> Failure {
-    Failure::with_message(
+    Failure::new(
         ErrorCode::Unavailable,
         format!("this node's store could not be read ({error}); other replicas may serve the key"),
     )

@@ -104,7 +104,7 @@ fn answer(shard: &Shard, question: &TreeRequest, bytes_read: &mut u64) -> TreeAn
         Err(what) => {
             let message =
                 format!("this node's store could not be read ({}); nothing was compared", shard.damaged(what));
-            TreeAnswer::Failed(Failure::with_message(ErrorCode::Unavailable, message))
+            TreeAnswer::Failed(Failure::new(ErrorCode::Unavailable, message))
         }
     }
 }

@@ -173,5 +173,5 @@ fn damaged() -> Failure {
 
 fn unreadable(error: &impl Display) -> Failure {
     let message = format!("this node's hints could not be read ({error}); nothing was done. Try again later");
-    Failure::with_message(ErrorCode::Unavailable, message)
+    Failure::new(ErrorCode::Unavailable, message)
 }

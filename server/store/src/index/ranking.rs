@@ -266,7 +266,7 @@ impl Ranking {
                  Delete them, or use another name",
                 self.others
             );
-            return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         if query.reverse && !query.end.is_empty() {
             let Position { order, member } = Position::decode(&query.end);
@@ -358,5 +358,5 @@ fn too_large(bytes_max: usize) -> Failure {
          still be changed and read; remove members, or give the nodes more memory",
         bytes_max >> 20
     );
-    Failure::with_message(ErrorCode::TooLarge, message)
+    Failure::new(ErrorCode::TooLarge, message)
 }

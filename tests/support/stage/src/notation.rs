@@ -93,7 +93,7 @@ fn failure(value: &Value) -> Result<Failure, NotationError> {
     let code = CODES.iter().copied().find(|code| code_name(*code) == name);
     let code: ErrorCode = code.ok_or_else(|| format!("no code is called {name}"))?;
     let message = fields.get("message").map_or(Ok("a scripted failure".to_owned()), text)?;
-    let mut failure = Failure::with_message(code, message);
+    let mut failure = Failure::new(code, message);
     failure.retryable = fields.get("retryable").map_or(Ok(failure.retryable), truth)?;
     failure.maybe_applied = fields.get("maybe_applied").map_or(Ok(false), truth)?;
     failure.retry_after_ms = fields.get("retry_after_ms").map_or(Ok(0), number)? as u32;

@@ -118,7 +118,7 @@ impl BucketPages {
         } else {
             node.regions.ask(|answer| Message::ConfirmBucket(bucket, properties, answer)).await
         };
-        confirmed.map_err(|failure| Failure::with_message(ErrorCode::StaleView, failure.message.to_string()))
+        confirmed.map_err(|failure| Failure::new(ErrorCode::StaleView, failure.message.to_string()))
     }
 }
 

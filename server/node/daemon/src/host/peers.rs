@@ -208,12 +208,12 @@ fn unreachable(to: &Member, error: &ConnectError) -> Failure {
         ConnectError::RejectedByPeer(failure) | ConnectError::PeerRejected(failure) => &failure.message,
     };
     let message = format!("node {} can't be reached: {why}; the request was not sent", to.name);
-    Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
+    Failure::new(ErrorCode::Unavailable, message)
 }
 
 /// The error for an unanswered request: the node may have executed it.
 fn unanswered(to: &Member, why: &str) -> Failure {
     let message =
         format!("node {} did not answer: {why}; the request may have been executed and is safe to retry", to.name);
-    Failure { retryable: true, maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
+    Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) }
 }

@@ -107,7 +107,7 @@ impl From<Founder> for Member {
 }
 
 pub(crate) fn malformed(error: impl std::fmt::Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("json: {error}"))
+    Failure::new(ErrorCode::InvalidRequest, format!("json: {error}"))
 }
 
 fn signature(secret: &Secret, request: &str) -> blake3::Hash {

@@ -225,7 +225,7 @@ pub(super) async fn greet(
 ) -> Result<(HelloReply, peer::Client, CloseOnDrop), Failure> {
     let stream = dial(address, tls, may_be_plain, ATTEMPT_TIMEOUT).await.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => {
-            Failure { retryable: true, ..Failure::with_message(ErrorCode::Unauthenticated, error.to_string()) }
+            Failure { retryable: true, ..Failure::new(ErrorCode::Unauthenticated, error.to_string()) }
         }
         _ => unavailable(error),
     })?;
@@ -235,7 +235,7 @@ pub(super) async fn greet(
 }
 
 fn unavailable(error: impl ToString) -> Failure {
-    Failure::with_message(ErrorCode::Unavailable, error.to_string())
+    Failure::new(ErrorCode::Unavailable, error.to_string())
 }
 
 /// Asks the node at an address for its newest layout.

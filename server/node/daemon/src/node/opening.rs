@@ -152,7 +152,7 @@ impl Node {
         };
         let connector = Connector::new(Arc::clone(&config), tls, Arc::clone(&membership), Arc::clone(&lifecycle));
         let workers = config.worker_count();
-        let maintenance = maintenance::NodeParts {
+        let maintenance = Arc::new(maintenance::NodeParts {
             reaping: Arc::new(ReapState::new(
                 membership.known_peers.me().start(),
                 clock.uptime(),
@@ -167,9 +167,9 @@ impl Node {
             access,
             maintenance: Arc::new(MaintenanceHandle::default()),
             client_latencies: (0..workers).map(|_| LatencyHistogram::default()).collect(),
-        };
+        });
         let workers = Arc::new(worker::NodeParts::new(&maintenance, view));
-        Self { gossip: Arc::new(gossip), maintenance: Arc::new(maintenance), workers }
+        Self { gossip: Arc::new(gossip), maintenance, workers }
     }
 }
 

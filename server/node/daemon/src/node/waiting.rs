@@ -139,7 +139,7 @@ impl WaitingNode {
             }
             Some(_) | None => return Ok(()),
         };
-        Err(Failure::with_message(ErrorCode::Unavailable, message))
+        Err(Failure::new(ErrorCode::Unavailable, message))
     }
 
     /// Blocks, so that no other request comes between the checks and the write.
@@ -149,13 +149,13 @@ impl WaitingNode {
         }
         let text = serde_json::to_string(reservation).map_err(malformed)?;
         Store::reserve(&self.config.data, &text, self.config.any_filesystem)
-            .map_err(|error| Failure::with_message(ErrorCode::Internal, error.to_string()))?;
+            .map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))?;
         self.reserved.notify_one();
         Ok(())
     }
 
     fn found(&self, founders: Vec<Founder>, reservation: &Reservation) -> Result<(), Failure> {
-        let invalid = |why: String| Failure::with_message(ErrorCode::InvalidRequest, why);
+        let invalid = |why: String| Failure::new(ErrorCode::InvalidRequest, why);
         if let Some(action) = &reservation.autopilot {
             action.check()?;
         }

@@ -134,7 +134,7 @@ impl RegionClient {
             // Other codes would describe the operator's own connection.
             let code = if failure.code == ErrorCode::Unsupported { failure.code } else { ErrorCode::Unavailable };
             let message = format!("all regions are finalized together; region {}: {}", region.name, failure.message);
-            Failure::with_message(code, message)
+            Failure::new(code, message)
         })
     }
 
@@ -250,7 +250,7 @@ impl RegionClient {
         let message = format!(
             "value_bytes_max is {there} there and {here} here, but must be the same in all regions; nothing was changed"
         );
-        Err(Failure::with_message(ErrorCode::InvalidRequest, message))
+        Err(Failure::new(ErrorCode::InvalidRequest, message))
     }
 }
 
@@ -286,7 +286,7 @@ fn connecting_timed_out<'a>(addresses: impl IntoIterator<Item = &'a String>) -> 
 }
 
 fn unavailable(why: impl ToString) -> Failure {
-    Failure::with_message(ErrorCode::Unavailable, why.to_string())
+    Failure::new(ErrorCode::Unavailable, why.to_string())
 }
 
 fn unanswered(why: impl ToString) -> Failure {

@@ -285,5 +285,5 @@ impl Host for RegionHost {
 }
 
 fn internal(error: impl ToString) -> Failure {
-    Failure::with_message(ErrorCode::Internal, error.to_string())
+    Failure::new(ErrorCode::Internal, error.to_string())
 }

@@ -36,7 +36,7 @@ pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<
 
 fn parse(endpoints: &[String]) -> Result<Vec<String>, Failure> {
     let parsed: Result<_, String> = endpoints.iter().map(|endpoint| wire::endpoint(endpoint)).collect();
-    parsed.map_err(|why| Failure::with_message(ErrorCode::InvalidRequest, format!("{why}; nothing was changed")))
+    parsed.map_err(|why| Failure::new(ErrorCode::InvalidRequest, format!("{why}; nothing was changed")))
 }
 
 async fn status(replicator: &Shared) -> RegionsReport {

@@ -165,7 +165,7 @@ impl Admin {
         }
         if self.driver.ring_snapshot().me.is_none() {
             let message = "this node is not in the ring yet; nothing was changed. Use another node";
-            return Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) });
+            return Err(Failure::new(ErrorCode::Unavailable, message));
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Admin {
         let inspection =
             Inspection { is_owner, record: held, hints: self.hints(address)?, running: self.running(view).await? };
         match inspection.record_bytes() {
-            bytes if bytes > INSPECT_BYTES_MAX => Err(Failure::with_message(
+            bytes if bytes > INSPECT_BYTES_MAX => Err(Failure::new(
                 ErrorCode::TooLarge,
                 format!("this node holds {bytes} bytes for the key, but a response is limited to {INSPECT_BYTES_MAX}"),
             )),
@@ -318,7 +318,7 @@ macro_rules! json_methods {
             let reply = async {
                 let request = serde_json::from_slice(&json?).map_err(invalid_json)?;
                 serde_json::to_vec(&self.$($handler).+(request).await?)
-                    .map_err(|error| Failure::with_message(ErrorCode::Internal, error.to_string()))
+                    .map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))
             };
             write_reply(&reply.await.map(Bytes::from), &self.header(&arrival), wire.get().init_reply());
             Ok(())
@@ -395,7 +395,7 @@ impl admin::Server for Admin {
 }
 
 fn invalid_json(error: serde_json::Error) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("json: {error}; nothing was done"))
+    Failure::new(ErrorCode::InvalidRequest, format!("json: {error}; nothing was done"))
 }
 
 fn held(result: ReplicaReply) -> Result<InspectedRecord, Failure> {

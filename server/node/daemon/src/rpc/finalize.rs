@@ -57,5 +57,5 @@ fn interrupted(cause: &Failure) -> Failure {
          release; fix the cause and finalize again",
         cause.message
     );
-    Failure { maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
+    Failure { maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) }
 }

@@ -163,7 +163,7 @@ impl HelloService {
         node.membership.check_supported(peer.node, &name, versions.supported).map_err(|failure| {
             // A node without a directory takes only this code as final.
             let is_joining = peer.directory == 0 && failure.code == ErrorCode::Corrupt;
-            if is_joining { Failure::with_message(ErrorCode::Unsupported, too_old_to_join(node)) } else { failure }
+            if is_joining { Failure::new(ErrorCode::Unsupported, too_old_to_join(node)) } else { failure }
         })?;
         let process = ProcessId(peer.process);
         if known.index_of(peer.node).is_some() {
@@ -405,7 +405,7 @@ fn negotiate(request: &HelloRequest) -> Result<u16, Failure> {
     if lowest <= highest {
         return Ok(highest);
     }
-    Err(Failure::with_message(
+    Err(Failure::new(
         ErrorCode::Unsupported,
         format!(
             "this node supports protocol versions {PROTOCOL_OLDEST} to {PROTOCOL_VERSION}, and the caller supports \
@@ -483,7 +483,7 @@ fn check_peer(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -
 
 /// The error for a replaced node that is locked out. The node stops when it receives it.
 fn locked_out(name: &str) -> Failure {
-    Failure::with_message(
+    Failure::new(
         ErrorCode::Corrupt,
         format!(
             "node {name} is rejected: it was replaced and locked out, because it may hold deleted values whose \

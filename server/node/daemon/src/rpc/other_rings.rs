@@ -61,5 +61,5 @@ fn is_alone(known: &RingSnapshot) -> bool {
 }
 
 fn refused(message: String) -> Failure {
-    Failure::with_message(ErrorCode::WrongCluster, message)
+    Failure::new(ErrorCode::WrongCluster, message)
 }

@@ -62,7 +62,7 @@ impl Regions {
              the version is lower, or create the new region with the same cluster.version",
             own.cluster, theirs.cluster
         );
-        Err(Failure::with_message(ErrorCode::Unsupported, message))
+        Err(Failure::new(ErrorCode::Unsupported, message))
     }
 
     /// Rejects a caller whose ring is not in the list of regions. A ring that is being added may have no list yet, and

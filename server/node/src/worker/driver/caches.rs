@@ -32,10 +32,7 @@ impl Driver {
             while began.elapsed() < longest && driver.node.access.awaits_eviction(&operations, &driver.node.reaping) {
                 sleep(POLL_INTERVAL).await;
             }
-            let replies = match driver.execute_here(operations, terms, began, Some(admitted), identity) {
-                Results::Now(replies) => Ok(replies),
-                Results::Later(replies) => replies.await,
-            };
+            let replies = driver.execute_here(operations, terms, began, Some(admitted), identity).wait().await;
             // The caller may have disconnected.
             let _ = replies.map(|replies| answer.send(replies));
         });

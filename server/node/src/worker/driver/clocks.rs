@@ -11,7 +11,7 @@ use dynamo::{
 };
 use tokio::{task::spawn_local, time::timeout_at};
 
-use super::{CallOptions, Client, Driver, PendingCallId, Results};
+use super::{CallOptions, Client, Driver, PendingCallId};
 use crate::{membership::cluster_clock::disputed, process::clock::wall_ms};
 
 impl Driver {
@@ -98,11 +98,8 @@ impl Driver {
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start_in_parts(call, operations, terms);
         let results = self.state.borrow_mut().clients.results(call);
-        let mut replies = match results {
-            Results::Now(replies) => replies,
-            // Missing replies mean that the node has stopped.
-            Results::Later(replies) => replies.await.unwrap_or_default(),
-        };
+        // Missing replies mean that the node has stopped.
+        let mut replies = results.wait().await.unwrap_or_default();
         for (reply, is_get) in replies.iter_mut().zip(gets) {
             if let Outcome::Found { siblings, .. } = &reply.outcome
                 && is_get

@@ -19,8 +19,7 @@ use super::Driver;
 use crate::peer::LinkOwner;
 
 /// The minimum interval between warnings that a key has too many *pins* (deduplication entries for retried writes). The
-/// key stays in that state until the next audit (the cluster-wide check before tombstones are purged). The metric still
-/// counts every occurrence.
+/// key stays in that state until the next audit. The metric still counts every occurrence.
 const WARNING_INTERVAL_MS: u64 = 10_000;
 
 impl Driver {

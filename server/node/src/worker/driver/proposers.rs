@@ -37,8 +37,7 @@ impl Driver {
                 driver.node.worker_tasks.give(worker, propose).await;
                 // Missing replies mean that the node has stopped.
                 let replies = match answered.await {
-                    Ok(Results::Now(replies)) => replies,
-                    Ok(Results::Later(replies)) => replies.await.unwrap_or_default(),
+                    Ok(results) => results.wait().await.unwrap_or_default(),
                     Err(_) => Vec::new(),
                 };
                 driver.advance(|_, state, _| {
@@ -72,7 +71,7 @@ impl Driver {
             {
                 let message =
                     "this node does not know yet that the bucket is strong; nothing was done. Try another node";
-                *operation = Err(Failure { retryable: true, ..Failure::new(ErrorCode::StaleView, message) });
+                *operation = Err(Failure::new(ErrorCode::StaleView, message));
             }
         }
     }

@@ -9,14 +9,14 @@ use std::{
 
 use dynamo::{
     coordinator::{CallId, Effect, Input},
-    replica::{Refusal, ReplicaReply, ReplicaRequest},
+    replica::{Refusal, ReplicaRequest},
     tick::Tick,
 };
 use tokio::task::spawn_local;
 
 use super::{Driver, State, slow::NOTED_FROM};
 use crate::{
-    maintenance::{prefetch, read_prefetched, read_warm},
+    maintenance::{read_prefetched, read_warm},
     membership::catch_up,
     peer::LinkOwner,
 };
@@ -83,11 +83,8 @@ impl Driver {
 
     async fn read_after_prefetch(self: Rc<Self>, reads: Reads) {
         let (calls, operations): (Vec<CallId>, Vec<ReplicaRequest>) = reads.into_iter().unzip();
-        let (began, mut results) = (self.trace_start(), Vec::with_capacity(calls.len()));
-        match prefetch(&self.node.store, operations.iter().map(|operation| operation.store_key)).await {
-            Ok(()) => read_prefetched(&self.node.store, &self.node.maintenance, &operations, &mut results),
-            Err(failure) => results.resize(calls.len(), ReplicaReply::Failed(failure)),
-        }
+        let began = self.trace_start();
+        let results = read_prefetched(&self.node.store, &self.node.maintenance, &operations).await;
         self.advance(|now, state, effects| {
             if let Some(began) = began {
                 self.trace_reads(state, &calls, began);

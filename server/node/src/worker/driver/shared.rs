@@ -65,9 +65,6 @@ impl Driver {
         let start =
             move |other: &Rc<Self>| drop(answer.send(other.execute_here(operations, terms, began, None, identity)));
         self.node.worker_tasks.give(helper, start).await;
-        match answered.await.ok()? {
-            Results::Now(replies) => Some(replies),
-            Results::Later(replies) => replies.await.ok(),
-        }
+        answered.await.ok()?.wait().await
     }
 }

@@ -96,7 +96,7 @@ impl Admin {
         last: StoreKey,
     ) -> Result<(Vec<(StoreKey, Bytes)>, StoreKey), Failure> {
         let store = Arc::clone(&self.driver.node.store);
-        let corrupt = |message| Failure::with_message(ErrorCode::Corrupt, message);
+        let corrupt = |message| Failure::new(ErrorCode::Corrupt, message);
         let scan = move || store.snapshot().scan(partition, bits, Some(after)).map_err(|why| corrupt(why.to_string()));
         let chunk = unblocked(scan).await?;
         let mut last = chunk.next.unwrap_or(last).min(last);
@@ -276,7 +276,7 @@ impl Admin {
         let unconfirmed = self.spread_settings().await;
         if !unconfirmed.is_empty() {
             let message = format!("{} did not confirm the start of the restore", list(&unconfirmed));
-            return Err(Failure::with_message(ErrorCode::Unavailable, message));
+            return Err(Failure::new(ErrorCode::Unavailable, message));
         }
         // The exchange may have revealed a concurrent restore.
         self.check_restoring(&id).await
@@ -324,7 +324,7 @@ fn bounded(action: BackupAction) -> Result<BackupAction, Failure> {
 }
 
 fn invalid(what: &str) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{what}; nothing was done"))
+    Failure::new(ErrorCode::InvalidRequest, format!("{what}; nothing was done"))
 }
 
 #[cfg(test)]

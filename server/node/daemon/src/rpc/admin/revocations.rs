@@ -53,7 +53,7 @@ pub(super) async fn confirm(host: &NodeHost) -> Result<(), Failure> {
          others. If it is running, reconnect it, stop it, or make the same change on it",
         subject(&unconfirmed, "has", "have")
     );
-    Err(Failure { retryable: false, maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
+    Err(Failure { retryable: false, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) })
 }
 
 async fn push(host: &NodeHost, member: &Member) -> bool {

@@ -29,7 +29,7 @@ pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result
             "node {id} was permanently removed and may hold deleted values; nothing was staged. Start it on an empty \
              directory to give it a new identity"
         );
-        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     NodeHost::new(node).blocking(move |host| host.stage_changes(changes)).await?;
     let staged = plan::staging(&NodeHost::new(node)).await;
@@ -54,7 +54,7 @@ pub(super) async fn clear(node: &Arc<NodeParts>) -> Result<StagedPlan, Failure> 
 /// Stages the changes that undo the newest layout. `epoch` must be its epoch, or 0.
 pub(super) async fn abort(node: &Arc<NodeParts>, epoch: u64) -> Result<StagedPlan, Failure> {
     let newest = node.membership.layout();
-    let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+    let refused = |message: String| Err(Failure::new(ErrorCode::InvalidRequest, message));
     match epoch {
         0 => {}
         epoch if epoch < newest.epoch => {
@@ -93,7 +93,7 @@ pub(super) async fn forget(node: &Arc<NodeParts>, forgotten: NodeId) -> Result<(
             "node {} is connected and will hand off its data, then report when it may be stopped; nothing was done",
             known.name_of(forgotten)
         );
-        return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     lock_out::reject_for_operator(&NodeHost::new(node), forgotten).await
 }
@@ -137,7 +137,7 @@ pub(super) fn transfers(node: &NodeParts) -> Transfers {
 
 /// Validates a change in isolation. The planner validates the combination.
 fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failure> {
-    let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+    let refused = |message: String| Err(Failure::new(ErrorCode::InvalidRequest, message));
     node.membership.regions.check_change(change)?;
     match change {
         Change::PartitionBits(bits) if *bits < layout.partition_bits => refused(format!(
@@ -211,11 +211,11 @@ fn layout_at(node: &NodeParts, epoch: u64) -> Result<Layout, Failure> {
 /// The failure when this node lacks a layout that another node may have.
 fn not_here(message: String) -> Failure {
     let message = format!("{message}; nothing was staged. Try another node");
-    Failure { retryable: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
+    Failure::new(ErrorCode::Unavailable, message)
 }
 
 fn unreadable(problem: &dyn std::fmt::Display) -> Failure {
-    Failure::with_message(ErrorCode::Internal, format!("cannot read the layouts stored on this node: {problem}"))
+    Failure::new(ErrorCode::Internal, format!("cannot read the layouts stored on this node: {problem}"))
 }
 
 #[cfg(test)]
