@@ -216,7 +216,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("scrub", "full incremental progress salvage"),
     (
         "api",
-        "open_snapshots compaction_schedule compactor watchdog store cold_reads compression feed cluster_state \
+        "compaction_schedule compactor watchdog store cold_reads compression feed cluster_state \
          disk_usage disk_contents partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
     ),
 ];

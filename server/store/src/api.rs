@@ -10,7 +10,6 @@ pub(crate) mod disk_contents;
 pub(crate) mod disk_usage;
 mod feed;
 pub(crate) mod listing;
-mod open_snapshots;
 mod partitions;
 mod rankings;
 mod sampling;

@@ -4,7 +4,7 @@
 //! and may include later writes. While it is open, LMDB can't reuse the pages that it sees. So it must be short-lived,
 //! and never held across an `.await`.
 
-use std::{ops::Range, sync::atomic::Ordering, time::Instant};
+use std::{ops::Range, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use dynamo::{
@@ -28,8 +28,6 @@ use crate::{
 pub struct Snapshot<'s> {
     pub(super) store: &'s Store,
     open: Vec<Option<View<'s, Tables>>>,
-    /// The snapshot's number in the list of open snapshots. It is registered only once a read misses the record cache.
-    registration: Option<u64>,
     /// Numbers of record cache hits and misses.
     cached: (u64, u64),
     /// Whether lookups may block on the disk.
@@ -59,7 +57,7 @@ impl Store {
 
 impl<'s> Snapshot<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        Self { store, open: Vec::new(), registration: None, cached: (0, 0), may_wait: true, noter: None }
+        Self { store, open: Vec::new(), cached: (0, 0), may_wait: true, noter: None }
     }
 
     /// Makes reads of [cold](Store::is_cold) records return a [deferred](crate::is_deferred) reply at once. Hints and
@@ -233,7 +231,6 @@ impl<'s> Snapshot<'s> {
     /// The snapshot of a shard, taken at its first use.
     fn open(&mut self, number: usize) -> heed::Result<&View<'s, Tables>> {
         let shard: &'s Shard = self.store.shard(number);
-        self.registration.get_or_insert_with(|| self.store.readers.begin(Instant::now()));
         self.open.resize_with(self.store.shards.len(), || None);
         let slot = &mut self.open[number];
         if slot.is_none() {
@@ -245,7 +242,6 @@ impl<'s> Snapshot<'s> {
 
 impl Drop for Snapshot<'_> {
     fn drop(&mut self) {
-        self.registration.into_iter().for_each(|number| self.store.readers.end(number));
         let (hits, misses) = self.cached;
         if hits + misses == 0 {
             return;

@@ -18,10 +18,6 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreStatus {
     pub shards: Vec<ShardStatus>,
-    /// Open snapshots.
-    pub snapshots: usize,
-    /// The age of the oldest open snapshot; a long-lived one makes the files grow.
-    pub oldest_snapshot: Duration,
     /// Reads that found their record in the cache, since the store was opened.
     pub cache_hits: u64,
     /// Reads that missed the cache.
@@ -99,7 +95,6 @@ impl StoreStatus {
     }
 
     pub(super) fn of(store: &Store) -> Self {
-        let (snapshots, oldest_snapshot) = store.oldest_reader();
         let disks = store.shards().map(|shard| {
             let tables = shard.tables.current();
             (filesystem::available_bytes(&tables.file), filesystem::space_levels(&tables.file, 0))
@@ -109,8 +104,6 @@ impl StoreStatus {
             && store.shards().all(|shard| has_ample_pages(shard, store.shards.len()));
         Self {
             shards: store.shards().map(ShardStatus::of).collect(),
-            snapshots,
-            oldest_snapshot,
             cache_hits: store.cache_counts.hits.load(Ordering::Relaxed),
             cache_misses: store.cache_counts.misses.load(Ordering::Relaxed),
             cache_bytes: store.shards().map(|shard| shard.tables.overlays.cached_bytes()).sum(),

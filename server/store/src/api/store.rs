@@ -8,7 +8,6 @@ use std::{
         atomic::{AtomicBool, AtomicU64},
     },
     thread::JoinHandle,
-    time::{Duration, Instant},
 };
 
 use dynamo::{
@@ -17,7 +16,7 @@ use dynamo::{
     replica::{ReplicaReply, WriteOperation},
 };
 
-use super::{compactor::Compactor, open_snapshots::OpenSnapshots, watchdog::Watchdog};
+use super::{compactor::Compactor, watchdog::Watchdog};
 use crate::{
     config::{StoreConfig, StoreIdentity},
     directory::{Directory, METADATA_KNOWN_PEERS, read_identity},
@@ -47,7 +46,6 @@ const RECENT_READS_DIVISOR: u64 = 4;
 
 pub struct Store {
     pub(super) shards: Vec<Arc<Shard>>,
-    pub(super) readers: OpenSnapshots,
     pub(super) cache_counts: CacheCounts,
     writers: Vec<JoinHandle<()>>,
     compactor: Compactor,
@@ -88,13 +86,11 @@ impl Store {
         let recent = Arc::new(RecentWrites::new(random()?, config.recent_bytes, is_new));
         let hints = Hints::open(config, &directory, Arc::clone(&ballast), Arc::clone(&recent))?;
         let feeds = Arc::new(ViewFeeds::default());
-        let (shards, readers, writers) = (Vec::new(), OpenSnapshots::default(), Vec::new());
         let mut journals = Vec::new();
         let mut store = Self {
-            shards,
-            readers,
+            shards: Vec::new(),
             cache_counts: CacheCounts::default(),
-            writers,
+            writers: Vec::new(),
             compactor: Compactor::default(),
             watchdog: None,
             hints,
@@ -312,10 +308,6 @@ impl Store {
 
     pub(crate) fn shard(&self, number: usize) -> &Shard {
         &self.shards[number]
-    }
-
-    pub(super) fn oldest_reader(&self) -> (usize, Duration) {
-        self.readers.oldest(Instant::now())
     }
 }
 

@@ -297,5 +297,4 @@ fn a_store_can_be_shared_by_threads_that_read_while_it_is_written() {
             });
         }
     });
-    assert_eq!(store.status().snapshots, 0);
 }
