@@ -200,16 +200,12 @@ const NOT_PLANNED: &str = "nothing was planned";
 /// Why there is no plan. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// The old layout breaks a rule.
     #[error("{NOT_PLANNED}: the current layout is invalid; fetch it again: {0}")]
     OldLayout(LayoutError),
-    /// What is desired breaks a rule.
     #[error("{NOT_PLANNED}: the requested layout is not possible: {0}")]
     Desired(LayoutError),
-    /// The old layout is one of another cluster.
     #[error("{NOT_PLANNED}: the current layout belongs to cluster {old:032x}, not {desired:032x}")]
     OtherCluster { old: u128, desired: u128 },
-    /// Fewer partitions are desired than there are.
     #[error(
         "{NOT_PLANNED}: the ring has 2^{old} partitions, which can be split but not merged into 2^{desired}; use \
          {old} or more"
@@ -218,7 +214,6 @@ pub enum PlanError {
     /// The staged changes contradict each other or the layout.
     #[error("{NOT_PLANNED}: {0}")]
     Staging(StagingError),
-    /// No change is staged that the layout does not have already.
     #[error("{NOT_PLANNED}: no staged change affects the layout; stage a change first")]
     NothingStaged,
     /// A partition that is still moving would have to be moved again, and has too many active configurations already. A
@@ -233,7 +228,6 @@ pub enum PlanError {
         partition: u32,
         partitions: u32,
     },
-    /// The old layout's epoch is the largest number there is.
     #[error("{NOT_PLANNED}: the current layout has reached the maximum epoch")]
     LastEpoch,
     /// The next layout would exceed what one ring supports.

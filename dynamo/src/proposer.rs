@@ -355,10 +355,7 @@ impl fmt::Display for ProposalOutcome {
                     "nothing was committed or changed: {answered} acceptors responded, but {majority} must agree; \
                      check that they are running and reachable, then commit again"
                 )?;
-                match error {
-                    Some(error) => write!(formatter, " ({error})"),
-                    None => Ok(()),
-                }
+                error.as_ref().map_or(Ok(()), |error| write!(formatter, " ({error})"))
             }
         }
     }

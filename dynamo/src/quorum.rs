@@ -35,7 +35,7 @@ pub fn majority(present: usize, lost: usize) -> usize {
 
 /// The position of a replica in an operation's preference list, below [`OPERATION_REPLICAS_MAX`]. Smaller positions are
 /// preferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaIndex(u8);
 
 impl ReplicaIndex {
@@ -112,6 +112,12 @@ impl ReplicaSet {
             left &= left - 1;
             Some(ReplicaIndex(replica))
         })
+    }
+}
+
+impl FromIterator<ReplicaIndex> for ReplicaSet {
+    fn from_iter<I: IntoIterator<Item = ReplicaIndex>>(replicas: I) -> Self {
+        Self(replicas.into_iter().fold(0, |bits, replica| bits | (1 << replica.0)))
     }
 }
 

@@ -25,8 +25,6 @@
 //! acceptor    only in a register: promised ballot 2 × u64 | is accepted u8 | checksum u64
 //! ```
 
-use alloc::borrow::Cow;
-
 use bytes::Bytes;
 
 use crate::{
@@ -136,14 +134,12 @@ impl RecordError {
         match self {
             Self::OtherKey => Failure::new(
                 ErrorCode::InvalidRequest,
-                Cow::Borrowed("another key has the same MD5 and XXH3 hashes; nothing was done. Use a different key"),
+                "another key has the same MD5 and XXH3 hashes; nothing was done. Use a different key",
             ),
             Self::UnknownFormat(_) | Self::Damaged | Self::Malformed => Failure::new(
                 ErrorCode::Corrupt,
-                Cow::Borrowed(
-                    "this replica's record for the key is unreadable; nothing was done. Try again, since other \
-                     replicas may have it",
-                ),
+                "this replica's record for the key is unreadable; nothing was done. Try again, since other replicas \
+                 may have it",
             ),
         }
     }

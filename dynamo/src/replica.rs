@@ -48,7 +48,7 @@ pub use update::STATE_BYTES_MAX;
 pub(crate) use {
     actors::Actors,
     merge::{Received, StoredRecord, receive},
-    mint::{MintOutcome, check_limit, mint},
+    mint::{MintOutcome, check_limit, mint, value_too_large},
     read::is_unknown_partition,
     update::{Minter, decode as decode_update},
 };

@@ -1,7 +1,7 @@
 //! Builds the errors that the coordinator returns to clients. Each error states what happened, whether anything may
 //! have been applied, and what to do next.
 
-use alloc::{format, string::String};
+use alloc::format;
 
 use super::{route::Route, state::OperationState};
 use crate::{
@@ -206,61 +206,32 @@ pub(super) fn no_owner_reached(state: &OperationState) -> Failure {
     Failure { need: 1, owners, ..Failure::new(ErrorCode::Unavailable, message) }
 }
 
-/// The request was already forwarded once, and this node does not own the key.
 pub(super) fn not_an_owner(state: &OperationState) -> Failure {
-    stale(
-        state,
-        format!(
-            "this node does not own the key, and the request was already forwarded; {}. Fetch the ring and send the \
-             request to an owner",
-            done(state)
-        ),
-    )
+    let what = "this node does not own the key, and the request was already forwarded";
+    stale(state, what, "Fetch the ring and send the request to an owner")
 }
 
 /// This node can't coordinate as a fallback: its hints would not count.
 pub(super) fn not_a_fallback(state: &OperationState) -> Failure {
-    stale(
-        state,
-        format!(
-            "this node is not in the ring or was force-removed, or is not a custodian of the key; {}. Fetch the ring \
-             and use another node",
-            done(state)
-        ),
-    )
+    let what = "this node is not in the ring or was force-removed, or is not a custodian of the key";
+    stale(state, what, "Fetch the ring and use another node")
 }
 
 /// A replica reported a view that contradicts the layouts, so the key's owners can't be determined.
 pub(super) fn unexplained(state: &OperationState) -> Failure {
-    stale(
-        state,
-        format!("cannot determine the key's owners from the known layouts; {}. See this node's log", done(state)),
-    )
+    stale(state, "cannot determine the key's owners from the known layouts", "See this node's log")
 }
 
 /// The partition's owners changed more often than an operation may restart.
 pub(super) fn too_many_view_changes(state: &OperationState) -> Failure {
-    let times = state.restarts;
-    stale(
-        state,
-        format!(
-            "the key's owners changed more than {times} times during the operation; {}. Try again with the same \
-             operation id",
-            done(state)
-        ),
-    )
+    let what = format!("the key's owners changed more than {} times during the operation", state.restarts);
+    stale(state, &what, "Try again with the same operation id")
 }
 
 /// This node minted an update, or a version without an operation id, and is no longer an owner. Another node can't mint it
 /// again, because replicas would not recognise the two versions as one.
 pub(super) fn lost_ownership(state: &OperationState) -> Failure {
-    stale(
-        state,
-        format!(
-            "this node lost ownership of the key during the write; {}. Read the key before writing it again",
-            done(state)
-        ),
-    )
+    stale(state, "this node lost ownership of the key during the write", "Read the key before writing it again")
 }
 
 /// This node was stalled for as long as the write's client was willing to wait.
@@ -273,26 +244,16 @@ pub(super) fn in_doubt() -> Failure {
     Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) }
 }
 
-/// A replica reported a layout that this node could not fetch in time.
 pub(super) fn layout_unavailable(state: &OperationState) -> Failure {
-    stale(
-        state,
-        format!(
-            "a replica has a newer layout that this node could not fetch in time; {}. Try again on this or another \
-             node",
-            done(state)
-        ),
-    )
+    let what = "a replica has a newer layout that this node could not fetch in time";
+    stale(state, what, "Try again on this or another node")
 }
 
-fn stale(state: &OperationState, message: String) -> Failure {
+fn stale(state: &OperationState, what: &str, advice: &str) -> Failure {
     let owners = state.route.nodes(state.route.owners());
     let maybe_applied = state.maybe_applied;
-    Failure { owners, maybe_applied, ..Failure::new(ErrorCode::StaleView, message) }
-}
-
-fn done(state: &OperationState) -> &'static str {
-    if state.maybe_applied { "the write may have been stored and may still appear" } else { "nothing was done" }
+    let done = if maybe_applied { "the write may have been stored and may still appear" } else { "nothing was done" };
+    Failure { owners, maybe_applied, ..Failure::new(ErrorCode::StaleView, format!("{what}; {done}. {advice}")) }
 }
 
 pub(super) fn overloaded() -> Failure {

@@ -39,7 +39,7 @@ enum ForwardTarget {
     Unavailable,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ForwardStage {
     untried: ReplicaSet,
     /// The node to which the operation was last forwarded.
@@ -59,15 +59,7 @@ pub(super) struct ForwardStage {
 
 impl ForwardStage {
     fn new(untried: ReplicaSet, can_coordinate: bool) -> Self {
-        Self {
-            untried,
-            at: ReplicaIndex::FIRST,
-            awaited_reads: ReplicaSet::NONE,
-            can_coordinate,
-            is_witness: false,
-            has_other_time: false,
-            witnessing: None,
-        }
+        Self { untried, can_coordinate, ..Self::default() }
     }
 
     /// Forwards an operation to the first owner that can be reached. `None` if there is none and this node, as the first
@@ -87,12 +79,8 @@ impl ForwardStage {
     /// this node's.
     pub(super) fn avoid_slow_disk(state: &mut OperationState, shared: &mut Shared) -> Option<Self> {
         let me = shared.config.me.filter(|_| avoids_slow_disks(state))?;
-        let mut untried = ReplicaSet::NONE;
-        for replica in state.route.owners().without(shared.unreachable(&state.route)).iter() {
-            if shared.is_disk_slow(me, state.route.node(replica)) {
-                untried.insert(replica);
-            }
-        }
+        let reachable = state.route.owners().without(shared.unreachable(&state.route));
+        let untried = reachable.iter().filter(|replica| shared.is_disk_slow(me, state.route.node(*replica))).collect();
         let mut forwarding = Self::new(untried, true);
         match forwarding.forward(state, shared) {
             ForwardTarget::Other => {
@@ -119,14 +107,9 @@ impl ForwardStage {
             (state.operation.address.store_key.id(), state.route.owners().without(shared.unreachable(&state.route)));
         // The route begins with this node, so the order of preference comes from the layout.
         let configuration = shared.config.ring.active(&id, &state.route.view).next()?.ok()?;
-        let mut untried = ReplicaSet::NONE;
-        for node in configuration.owners().take_while(|node| *node != me) {
-            if let Some(replica) = state.route.find(node).filter(|replica| reachable.contains(*replica))
-                && !(avoids_slow_disks(state) && shared.is_disk_slow(node, me))
-            {
-                untried.insert(replica);
-            }
-        }
+        let earlier = configuration.owners().take_while(|node| *node != me);
+        let fast = earlier.filter(|node| !(avoids_slow_disks(state) && shared.is_disk_slow(*node, me)));
+        let untried = reachable.intersection(fast.filter_map(|node| state.route.find(node)).collect());
         if untried.is_empty() {
             return None;
         }
@@ -256,11 +239,8 @@ impl ForwardStage {
 
     /// The next owner for a get, if it waits only for `silent` ones.
     pub(super) fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
-        let mut spares = ReplicaSet::NONE;
-        if self.awaited_reads.without(silent).is_empty() {
-            self.untried.without(silent).iter().take(1).for_each(|replica| spares.insert(replica));
-        }
-        spares
+        let needs_spare = self.awaited_reads.without(silent).is_empty();
+        if needs_spare { self.untried.without(silent).iter().take(1).collect() } else { ReplicaSet::NONE }
     }
 
     pub(super) fn send(&mut self, replica: ReplicaIndex, state: &OperationState, shared: &mut Shared) {

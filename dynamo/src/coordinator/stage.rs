@@ -63,15 +63,8 @@ impl PendingOperation {
 
     /// This node's replica has created (minted) the new version, and is now committing it.
     pub(super) fn on_minted(&mut self, minted: Minted, shared: &mut Shared) -> Transition {
-        match &mut self.stage {
-            Stage::Write(write) => write.on_minted(minted, &mut self.state, shared),
-            Stage::CatchUp(_)
-            | Stage::Read(_)
-            | Stage::WriteBack(_)
-            | Stage::PaxosRound(_)
-            | Stage::Forward(_)
-            | Stage::AwaitingLayout(_) => Transition::Unmatched,
-        }
+        let Stage::Write(write) = &mut self.stage else { return Transition::Unmatched };
+        write.on_minted(minted, &mut self.state, shared)
     }
 
     /// Whether the operation holds this position in a register's queue.
@@ -113,15 +106,8 @@ impl PendingOperation {
         result: Result<Reply, ForwardFailed>,
         shared: &mut Shared,
     ) -> Transition {
-        match &mut self.stage {
-            Stage::Forward(forward) => forward.on_reply(call, result, &mut self.state, shared),
-            Stage::CatchUp(_)
-            | Stage::Read(_)
-            | Stage::Write(_)
-            | Stage::WriteBack(_)
-            | Stage::PaxosRound(_)
-            | Stage::AwaitingLayout(_) => Transition::Unmatched,
-        }
+        let Stage::Forward(forward) = &mut self.stage else { return Transition::Unmatched };
+        forward.on_reply(call, result, &mut self.state, shared)
     }
 
     /// A timer has run out: the operation's deadline, or before that its next hedge.
@@ -155,7 +141,8 @@ impl PendingOperation {
         match &self.stage {
             Stage::Read(read) => read.may_hedge(&self.state),
             Stage::CatchUp(catch_up) => catch_up.may_hedge(),
-            Stage::Write(write) => write.may_hedge(&self.state),
+            // It may go on without the local disk, or at consistency `available` without any owner.
+            Stage::Write(_) => !self.state.is_answered,
             Stage::PaxosRound(round) => round.may_hedge(),
             Stage::WriteBack(_) | Stage::Forward(_) | Stage::AwaitingLayout(_) => false,
         }

@@ -42,7 +42,7 @@ use crate::{
     layout::{BucketProperties, ConflictRule},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM, WriteQuorum},
     quorum::CONFIGURATIONS_MAX,
-    replica::{Condition, MintBasis, UpdateTerms, Write, WriteFencing, decode_update},
+    replica::{Condition, MintBasis, UpdateTerms, Write, WriteFencing, decode_update, value_too_large},
     ring::LookupError,
     tick::Tick,
     token,
@@ -490,11 +490,7 @@ pub(super) fn bucket_properties(address: &Address, shared: &Shared) -> BucketPro
 /// Checks a value against its limit and against the hash that its writer sent. Returns the hash.
 fn check_value(value: &[u8], hash: Option<u128>, bytes_max: u64) -> Result<u128, Failure> {
     if value.len() as u64 > bytes_max {
-        return Err(Failure::new(
-            ErrorCode::TooLarge,
-            "the value exceeds this node's size limit; nothing was done. Store large data elsewhere and put a \
-             reference to it",
-        ));
+        return Err(value_too_large());
     }
     let found = xxh3_128(value);
     if hash.is_some_and(|expected| expected != found) {

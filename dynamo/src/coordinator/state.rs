@@ -30,7 +30,7 @@ use crate::{
     operation::{Address, Operation, Outcome, Receipt, Reply},
     quorum::{ACK_LEASE_MS, ReplicaIndex, ReplicaSet},
     region_role::RegionRole,
-    replica::Write,
+    replica::{MergeKind, ReplicaAction, ReplicaRequest, Write, WriteOperation},
     ring::{LookupError, Ring},
     tick::Tick,
     version::Dot,
@@ -248,13 +248,7 @@ impl Shared {
 
     /// The nodes of a route that are regarded as unreachable; never this node.
     pub(super) fn unreachable(&self, route: &Route) -> ReplicaSet {
-        let mut replicas = ReplicaSet::NONE;
-        for replica in route.replicas().iter() {
-            if !route.is_me(replica) && self.is_unreachable(route.node(replica)) {
-                replicas.insert(replica);
-            }
-        }
-        replicas
+        route.replicas().iter().filter(|at| !route.is_me(*at) && self.is_unreachable(route.node(*at))).collect()
     }
 
     /// The id of a node of a route, by the layout that was the newest when the route was made: another node may have
@@ -401,6 +395,18 @@ impl OperationState {
 
     pub(super) fn call(&self, replica: ReplicaIndex, ask: Ask) -> CallId {
         self.calls.to(replica, ask)
+    }
+
+    /// Has an owner, which may be this node, merge a record that it lacks.
+    pub(super) fn repair(&self, replica: ReplicaIndex, call: Option<CallId>, record: Bytes, shared: &mut Shared) {
+        shared.counters.repairs += 1;
+        let (view, store_key, kind) = (self.route.view, self.operation.address.store_key, MergeKind::Repair);
+        shared.effects.push(if self.route.is_me(replica) {
+            Effect::LocalWrite { call, operation: WriteOperation::Merge { view, store_key, record, kind } }
+        } else {
+            let operation = ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, kind } };
+            Effect::Peer { to: self.route.node(replica), call, operation }
+        });
     }
 
     pub(super) fn writes(&self) -> bool {

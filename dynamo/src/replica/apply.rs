@@ -165,29 +165,15 @@ impl<R: Rows> Work<'_, R> {
             row.deleted = row.deleted.saturating_add(u64::from(after.is_deleted));
         }
         self.rows.put_record(&self.store_key, encoded)?;
-        self.feed(before.map(|before| before.digest), Some(after.digest))
-    }
-
-    /// Updates the Merkle tree.
-    pub(super) fn feed(&mut self, before: Option<u128>, after: Option<u128>) -> Result<(), R::Error> {
-        self.rows.changed(&self.store_key, before, after)
+        self.rows.changed(&self.store_key, before.map(|before| before.digest), Some(after.digest))
     }
 
     /// Handles an operation on a damaged record: nothing is merged with it, and nothing may rely on it.
     fn apply_to_unreadable(self, operation: &WriteOperation) -> Result<ReplicaReply, R::Error> {
-        match operation {
-            WriteOperation::Rebuild { view, record, ballot_base, .. } => {
-                let base = Some(*ballot_base).filter(|base| *base != WriteOperation::NO_PROPOSERS);
-                let view = View { hi: view.hi + base.unwrap_or(0), ..*view };
-                return self.rebuild(&view, record.as_ref(), base.is_some());
-            }
-            WriteOperation::Merge { .. }
-            | WriteOperation::Import { .. }
-            | WriteOperation::Vote { .. }
-            | WriteOperation::Mint { .. }
-            | WriteOperation::Reap { .. }
-            | WriteOperation::Strip { .. }
-            | WriteOperation::Move(_) => {}
+        if let WriteOperation::Rebuild { view, record, ballot_base, .. } = operation {
+            let base = Some(*ballot_base).filter(|base| *base != WriteOperation::NO_PROPOSERS);
+            let view = View { hi: view.hi + base.unwrap_or(0), ..*view };
+            return self.rebuild(&view, record.as_ref(), base.is_some());
         }
         // The record's content is lost here, possibly with dots of the current actor.
         self.replica.actors.retire(self.partition);

@@ -1,7 +1,7 @@
 //! Merges a record from another replica into the local one, or rebuilds a corrupt record from the merged copies of
 //! enough other owners. [`crate::rebuild`] chooses those owners and decides how many are enough.
 
-use alloc::{borrow::Cow, vec::Vec};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -158,7 +158,7 @@ fn refuse(error: RecordError) -> Failure {
         RecordError::Damaged => "the record to merge was corrupted in transit; nothing was done. Send it again",
         RecordError::Malformed => "the record to merge is malformed; nothing was done. See the sender's log",
     };
-    Failure::new(ErrorCode::InvalidRequest, Cow::Borrowed(message))
+    Failure::new(ErrorCode::InvalidRequest, message)
 }
 
 /// The verified record of a key before an operation changes it.

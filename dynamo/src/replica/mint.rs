@@ -377,6 +377,12 @@ fn cannot_prune() -> Failure {
     )
 }
 
+pub(crate) fn value_too_large() -> Failure {
+    let message = "the value exceeds this node's size limit; nothing was done. Store large data elsewhere and put a \
+                   reference to it";
+    Failure::new(ErrorCode::TooLarge, message)
+}
+
 fn id_reused() -> Failure {
     Failure::new(
         ErrorCode::InvalidRequest,
@@ -407,11 +413,7 @@ fn make_room(
     new: NewVersion<'_>,
 ) -> Result<(), Failure> {
     if new.content.len() > limits.value_bytes_max {
-        return Err(Failure::new(
-            ErrorCode::TooLarge,
-            "the value exceeds this node's size limit; nothing was done. Store large data elsewhere and put a \
-             reference to it",
-        ));
+        return Err(value_too_large());
     }
     let has_room = |left: &Object| {
         let versions = left.versions.len() + 1;

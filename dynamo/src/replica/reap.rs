@@ -20,12 +20,7 @@ use crate::{
 };
 
 impl<R: Rows> Work<'_, R> {
-    pub(super) fn reap(
-        mut self,
-        stored: Option<StoredRecord>,
-        digest: u128,
-        clock: u64,
-    ) -> Result<ReplicaReply, R::Error> {
+    pub(super) fn reap(self, stored: Option<StoredRecord>, digest: u128, clock: u64) -> Result<ReplicaReply, R::Error> {
         let Some(stored) = stored else {
             // Already removed, or never stored here.
             return Ok(ReplicaReply::Stored);
@@ -69,7 +64,7 @@ impl<R: Rows> Work<'_, R> {
             row.floor.raise(&stored.record.object);
         }
         self.rows.remove_record(&self.store_key)?;
-        self.feed(Some(before.digest), None)?;
+        self.rows.changed(&self.store_key, Some(before.digest), None)?;
         Ok(ReplicaReply::Stored)
     }
 

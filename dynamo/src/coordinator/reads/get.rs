@@ -13,7 +13,7 @@ use crate::{
     bug::{self, Bug},
     coordinator::{
         call::Ask,
-        effects::{Effect, PeerCallResult},
+        effects::PeerCallResult,
         failure::{self, QuorumFailure},
         state::{OperationState, ReadResult, Shared, Transition},
     },
@@ -24,10 +24,7 @@ use crate::{
     operation::{Address, Failure, Outcome, Reply},
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
-    replica::{
-        MergeKind, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteFencing,
-        WriteOperation, check_limit,
-    },
+    replica::{MintBasis, ReplicaReply, UpdateTerms, Write, WriteFencing, check_limit},
     token,
     version::{Content, Object, put::ReadContext},
 };
@@ -107,10 +104,7 @@ impl ReadStage {
 
     /// Whether asking a further node may help later, because another node is or may be slow.
     pub(in crate::coordinator) fn may_hedge(&self, state: &OperationState) -> bool {
-        let mut mine = ReplicaSet::NONE;
-        if state.route.is_local() {
-            mine.insert(ReplicaIndex::FIRST);
-        }
+        let mine = ReplicaSet::first(usize::from(state.route.is_local()));
         let awaited = self.read.records_pending.union(self.confirming);
         let has_others = state.consistency.is_sloppy || awaited != state.route.replicas();
         !state.is_answered && !awaited.without(mine).is_empty() && has_others
@@ -376,15 +370,8 @@ impl ReadStage {
             return Transition::End;
         }
         match self.go_on_repairing(state, shared) {
-            Transition::End => Transition::End,
-            Transition::Wait
-            | Transition::AwaitLateReplies
-            | Transition::Write(_)
-            | Transition::WriteBack(_)
-            | Transition::CoordinateAsFallback
-            | Transition::Coordinate
-            | Transition::Restart
-            | Transition::Unmatched => Transition::AwaitLateReplies,
+            Transition::Wait => Transition::AwaitLateReplies,
+            end => end,
         }
     }
 
@@ -449,23 +436,7 @@ impl ReadStage {
         let address = &state.operation.address;
         let (record, digest) = merged.encoded(address);
         let behind = self.read.tally.repairs(Some(digest));
-        for replica in behind.iter() {
-            shared.counters.repairs += 1;
-            let (view, store_key, record) = (state.route.view, address.store_key, record.clone());
-            shared.effects.push(if state.route.is_me(replica) {
-                Effect::LocalWrite {
-                    call: None,
-                    operation: WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair },
-                }
-            } else {
-                let operation = ReplicaRequest {
-                    view,
-                    store_key,
-                    action: ReplicaAction::Merge { record, kind: MergeKind::Repair },
-                };
-                Effect::Peer { to: state.route.node(replica), call: None, operation }
-            });
-        }
+        behind.iter().for_each(|replica| state.repair(replica, None, record.clone(), shared));
         self.read.tally.on_repaired(behind, digest);
     }
 

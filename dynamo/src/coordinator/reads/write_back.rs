@@ -9,13 +9,13 @@ use bytes::Bytes;
 use crate::{
     coordinator::{
         call::Ask,
-        effects::{Effect, PeerCallResult},
+        effects::PeerCallResult,
         failure::{FailureReason, QuorumFailure, reason},
         state::{OperationState, ReadResult, Shared, Transition},
     },
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
-    replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    replica::ReplicaReply,
 };
 
 #[derive(Debug)]
@@ -55,23 +55,8 @@ impl WriteBackStage {
         if state.writes() && !state.writes_at_each_quorum() {
             shared.stream(state, &record);
         }
-        let (view, store_key) = (state.route.view, state.operation.address.store_key);
         for replica in lacking.iter() {
-            shared.counters.repairs += 1;
-            let (call, record) = (Some(state.call(replica, Ask::Whole)), record.clone());
-            shared.effects.push(if state.route.is_me(replica) {
-                Effect::LocalWrite {
-                    call,
-                    operation: WriteOperation::Merge { view, store_key, record, kind: MergeKind::Repair },
-                }
-            } else {
-                let operation = ReplicaRequest {
-                    view,
-                    store_key,
-                    action: ReplicaAction::Merge { record, kind: MergeKind::Repair },
-                };
-                Effect::Peer { to: state.route.node(replica), call, operation }
-            });
+            state.repair(replica, Some(state.call(replica, Ask::Whole)), record.clone(), shared);
         }
         Ok(writing_back)
     }

@@ -59,8 +59,7 @@ impl CatchUpStage {
     ) -> Result<Option<Self>, Failure> {
         shared.hedges.earn();
         let (quorums, unreachable) = (state.route.majorities()?, shared.unreachable(&state.route));
-        let mut mine = ReplicaSet::NONE;
-        mine.insert(ReplicaIndex::FIRST);
+        let mine = ReplicaSet::first(1);
         match quorums.verdict(mine, unreachable) {
             Verdict::Lost if is_better_elsewhere(write, state) => return Err(cut_off()),
             Verdict::Lost | Verdict::Reached => return Ok(None),

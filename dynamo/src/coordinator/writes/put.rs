@@ -119,7 +119,7 @@ impl WriteStage {
             version: None,
             tag: None,
             kind: MergeKind::Write,
-            fallbacks: FallbackAssignments::new(),
+            fallbacks: FallbackAssignments::default(),
             failure_reason: FailureReason::default(),
             is_resumed: false,
             has_siblings: false,
@@ -295,7 +295,7 @@ impl WriteStage {
     /// Some nodes have not answered yet. If only the local disk is slow, the other replicas are enough. At consistency
     /// `available`, as many fallbacks are asked as W lacks; late answers count all the same.
     pub(in crate::coordinator) fn on_hedge(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
-        if !self.may_hedge(state) || self.record.is_none() {
+        if state.is_answered || self.record.is_none() {
             return Transition::Wait;
         }
         if self.tally.is_durable() {
@@ -313,12 +313,6 @@ impl WriteStage {
         let lacking = (need - got).saturating_sub(u8::from(self.pending.contains(ReplicaIndex::FIRST)));
         late.iter().take(usize::from(lacking)).for_each(|owner| self.fallbacks.mark_slow(owner));
         self.conclude(state, shared)
-    }
-
-    /// Whether the write may go on without slow nodes: without the local disk, or at consistency `available` without
-    /// any owner.
-    pub(in crate::coordinator) fn may_hedge(&self, state: &OperationState) -> bool {
-        !state.is_answered
     }
 
     /// The deadline has passed. If W replicas have the write and only the local disk is slow, it succeeds.
@@ -623,7 +617,7 @@ impl MintedWrite {
 }
 
 /// The coordinator's part of hinted handoff: which fallback keeps a hint for which owner, and which owners still need one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct FallbackAssignments {
     /// By fallback: the owner that it keeps the hint for.
     targets: [ReplicaIndex; OPERATION_REPLICAS_MAX],
@@ -636,15 +630,6 @@ struct FallbackAssignments {
 }
 
 impl FallbackAssignments {
-    fn new() -> Self {
-        Self {
-            targets: [ReplicaIndex::FIRST; OPERATION_REPLICAS_MAX],
-            kept: ReplicaSet::NONE,
-            silent: ReplicaSet::NONE,
-            excluded: ReplicaSet::NONE,
-        }
-    }
-
     /// Lets a fallback keep the hint for `owner`.
     fn assign(&mut self, fallback: ReplicaIndex, owner: ReplicaIndex) {
         self.targets[fallback.index()] = owner;
