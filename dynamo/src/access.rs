@@ -325,12 +325,6 @@ impl UserChange {
             && self.rights().all(|right| right.role < Role::Owner)
     }
 
-    /// Whether it removes the user, rights or tokens, and does nothing else.
-    pub fn only_takes_away(&self) -> bool {
-        let takes = !self.revoke.is_empty() || !self.remove_tokens.is_empty();
-        self.is_removal || takes && self.grant.is_empty() && self.add_token.is_none() && self.limits.is_none()
-    }
-
     /// Whether it removes [`ALL_USERS`].
     pub fn removes_all(&self) -> bool {
         self.is_removal && self.name == ALL_USERS

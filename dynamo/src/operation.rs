@@ -254,11 +254,6 @@ impl Failure {
         }
     }
 
-    /// A failure with a message composed at run time.
-    pub fn with_message(code: ErrorCode, message: String) -> Self {
-        Self::new(code, Cow::Owned(message))
-    }
-
     /// Adapts the failure for a write of which another attempt may be stored: sets `maybe_applied`, and removes the
     /// message's claim that nothing was written.
     #[must_use]

@@ -137,12 +137,6 @@ impl Access {
         if self.is_insecure || address.to_canonical().is_loopback() { Ok(()) } else { Err(no_users()) }
     }
 
-    /// Whether there are users or limits.
-    pub fn is_in_use(&self) -> bool {
-        let snapshot = self.snapshot();
-        !snapshot.is_open || snapshot.has_rates || snapshot.limits_storage
-    }
-
     /// What concurrent changes of users have left for an operator to resolve.
     pub fn warning(&self) -> Option<String> {
         let table = &self.snapshot().table;
@@ -162,7 +156,7 @@ impl Access {
             true => format!("{message}. Note: {NO_OPERATOR}"),
             false => message.to_owned(),
         };
-        Failure::with_message(ErrorCode::Unauthenticated, message)
+        Failure::new(ErrorCode::Unauthenticated, message)
     }
 
     /// Refuses a token that is nobody's.
@@ -263,7 +257,7 @@ impl Access {
     pub fn merge(&self, theirs: &[u8]) -> Result<(), Failure> {
         let theirs = AccessTable::decode(theirs).map_err(|error| {
             let message = format!("cannot read the other node's users and permissions: {error}; nothing was changed");
-            Failure::with_message(ErrorCode::InvalidRequest, message)
+            Failure::new(ErrorCode::InvalidRequest, message)
         })?;
         let is_news = self.edit(|table| {
             table.merge(&theirs);
@@ -295,7 +289,7 @@ impl Access {
         edit(&mut transaction.draft)?;
         let has_changed = transaction.commit(&*self.membership).map_err(|error| {
             let message = format!("could not persist users and permissions on this node: {error}; nothing was changed");
-            Failure::with_message(ErrorCode::Internal, message)
+            Failure::new(ErrorCode::Internal, message)
         })?;
         if !has_changed {
             return Ok(false);
