@@ -15,7 +15,7 @@
 use std::{
     collections::BTreeMap,
     ops::ControlFlow,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use dynamo::{
@@ -24,6 +24,7 @@ use dynamo::{
     layout::bucket_of,
     record,
 };
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
@@ -49,8 +50,9 @@ pub(crate) type Heads = BTreeMap<Vec<u8>, Head>;
 #[derive(Default)]
 pub(crate) struct FeedLogs {
     /// The committed heads. Only the writer changes them.
-    heads: RwLock<Heads>,
-    retentions_ms: Mutex<Arc<BTreeMap<String, u64>>>,
+    pub(crate) heads: RwLock<Heads>,
+    /// The logs that the node wants.
+    pub(crate) retentions_ms: Mutex<Arc<BTreeMap<String, u64>>>,
     /// True if the retention settings have changed and the writer has not applied them yet.
     pub(crate) is_outdated: AtomicBool,
 }
@@ -103,44 +105,31 @@ struct Block<'b> {
 }
 
 impl FeedLogs {
-    pub(crate) fn heads(&self) -> RwLockReadGuard<'_, Heads> {
-        self.heads.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The logs that the node wants.
-    pub(crate) fn retentions_ms(&self) -> MutexGuard<'_, Arc<BTreeMap<String, u64>>> {
-        self.retentions_ms.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// To be called before the first write. A log with a damaged head counts as disabled.
     pub(crate) fn load(&self, view: &View<'_, Tables>) -> Result<(), ReadError> {
         view.walk(METADATA, METADATA_PREFIX.as_bytes(), &mut |key, metadata_entry| {
             let Some(name) = key.strip_prefix(METADATA_PREFIX.as_bytes()) else { return ControlFlow::Break(()) };
             let head = metadata_content(&metadata_name(name), metadata_entry).and_then(Head::decode);
-            self.heads_mut().insert(name.to_vec(), head.unwrap_or(Head { bytes: 1, ..Head::default() }));
+            self.heads.write().insert(name.to_vec(), head.unwrap_or(Head { bytes: 1, ..Head::default() }));
             ControlFlow::Continue(())
         })
     }
 
     /// `None` without logs.
     pub(crate) fn appender(&self) -> Option<Appender<'_>> {
-        let heads = Some(self.heads()).filter(|heads| !heads.is_empty())?;
+        let heads = Some(self.heads.read()).filter(|heads| !heads.is_empty())?;
         Some(Appender { heads, blocks: BTreeMap::new(), has_lost_key: false, is_paused: false })
     }
 
     /// To be called after their commit, and before it is acknowledged.
     pub(crate) fn publish(&self, committed: Heads) {
-        let mut heads = self.heads_mut();
+        let mut heads = self.heads.write();
         for (name, head) in committed {
             match head.is_needed() {
                 true => heads.insert(name, head),
                 false => heads.remove(&name),
             };
         }
-    }
-
-    fn heads_mut(&self) -> RwLockWriteGuard<'_, Heads> {
-        self.heads.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

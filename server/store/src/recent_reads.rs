@@ -6,13 +6,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
 
 use dynamo::{ident::StoreKey, layout::bucket_of, reap::Reads, record};
+use parking_lot::RwLock;
 
 /// Associativity: a key can be in this many adjacent slots. A new key replaces the least recently read one.
 const WAYS: usize = 4;
@@ -71,7 +72,7 @@ impl RecentReads {
             };
             Arc::new(Table { buckets: caches.into_keys().collect(), slots })
         });
-        *self.table.write().unwrap_or_else(PoisonError::into_inner) = table;
+        *self.table.write() = table;
     }
 
     /// The reads of a record since its last write.
@@ -84,7 +85,7 @@ impl RecentReads {
     }
 
     fn table(&self) -> Option<Arc<Table>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.table.read().clone()
     }
 
     fn now_ms(&self) -> u64 {

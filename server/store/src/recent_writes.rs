@@ -8,7 +8,7 @@ use std::{
     fs,
     io::{self, Write},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Instant,
 };
 
@@ -22,6 +22,7 @@ use dynamo::{
         log::{Excerpt, LoggedWrite, ReadFrom, WriteLog},
     },
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -83,9 +84,9 @@ impl RecentWrites {
 
     /// Dates the start of the log again, once peers have confirmed or corrected the time.
     pub fn correct_start(&self) {
-        let start = self.unconfirmed_start.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let start = self.unconfirmed_start.lock().take();
         if let Some((started, assumed_ms)) = start {
-            self.lock().correct_start(assumed_ms, wall_ms().saturating_sub(started.elapsed().as_millis() as u64));
+            self.log.lock().correct_start(assumed_ms, wall_ms().saturating_sub(started.elapsed().as_millis() as u64));
         }
     }
 
@@ -104,7 +105,7 @@ impl RecentWrites {
             (checksum(content, positions) == *sum).then(|| WriteLog::decode(content, self.bytes_max))?
         });
         match log {
-            Some(log) if self.is_on() => *self.lock() = log,
+            Some(log) if self.is_on() => *self.log.lock() = log,
             Some(_) => {}
             None => tracing::info!("the saved watch log is outdated or damaged; starting a new one"),
         }
@@ -117,7 +118,7 @@ impl RecentWrites {
             return;
         }
         let (path, mut bytes) = (folder.join(FILE), Vec::new());
-        self.lock().encode(&mut bytes);
+        self.log.lock().encode(&mut bytes);
         let sum = checksum(&bytes, positions);
         bytes.extend(sum);
         if let Err(error) =
@@ -135,7 +136,7 @@ impl RecentWrites {
 
     /// The id of this log, never 0.
     pub fn id(&self) -> u64 {
-        self.lock().id()
+        self.log.lock().id()
     }
 
     /// Changes whenever something was stored.
@@ -166,7 +167,7 @@ impl RecentWrites {
         if written.is_empty() {
             return;
         }
-        let (now_ms, mut log) = (wall_ms(), self.lock());
+        let (now_ms, mut log) = (wall_ms(), self.log.lock());
         let before = log.last();
         for write in written {
             if log.accepts(&write, now_ms) {
@@ -183,24 +184,20 @@ impl RecentWrites {
     /// See [`WriteLog::announce`]. It wakes no reader: after a gap, a watch reads all logs again anyway.
     pub fn announce(&self, store_key: StoreKey, dot: Dot) {
         if self.is_on() {
-            self.lock().announce(store_key, dot, wall_ms());
+            self.log.lock().announce(store_key, dot, wall_ms());
         }
     }
 
     /// See [`WriteLog::witness`].
     pub(crate) fn witness(&self, store_key: StoreKey, record: &[u8], id: WriteId) {
         if self.is_on() {
-            self.lock().witness(store_key, record, id, wall_ms());
+            self.log.lock().witness(store_key, record, id, wall_ms());
         }
     }
 
     /// See [`WriteLog::read`].
     pub fn read(&self, bucket: Option<&[u8]>, from: ReadFrom) -> Excerpt<RecentWrite> {
-        self.lock().read(bucket, from)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WriteLog<RecentWrite>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock().read(bucket, from)
     }
 }
 

@@ -302,7 +302,7 @@ fn a_row_that_contradicts_its_tree_is_noticed() {
     let prefix = key.id().prefix(BITS);
     store.shard(0).queue.wait_for_checkpoint();
     let tables = store.shard(0).tables.current();
-    let mut row = *store.shard(0).views().get(&(BITS, prefix)).unwrap();
+    let mut row = *store.shard(0).views.read().get(&(BITS, prefix)).unwrap();
     row.records += 1;
     let mut transaction = tables.env.write_txn().unwrap();
     tables.partitions.put(&mut transaction, &crate::lmdb::schema::partition_key(prefix, BITS), &row.encode()).unwrap();

@@ -5,12 +5,14 @@ use std::{
     io,
     panic::{self, AssertUnwindSafe},
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     thread::{self, JoinHandle},
     time::{Duration, Instant, SystemTime},
 };
+
+use parking_lot::{Condvar, Mutex};
 
 use super::compaction_schedule::{Schedule, is_mostly_free};
 use crate::wal::compaction::{Control, DataFile};
@@ -74,7 +76,7 @@ struct ScheduledFile {
 impl Compactor {
     /// Starts a compaction in the background, unless a requested one is running. Does not block.
     pub fn request(&self, scope: CompactionScope) -> CompactionStatus {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if !state.status.is_running {
             let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
             let id = now_ms.max(state.status.id + 1);
@@ -87,14 +89,13 @@ impl Compactor {
 
     /// The status of the latest request. Does not block.
     pub fn status(&self) -> CompactionStatus {
-        self.shared.status(&self.shared.lock())
+        self.shared.status(&self.shared.state.lock())
     }
 
     /// Waits until the latest request has finished or the timeout has passed, and returns its status.
     pub fn wait(&self, timeout: Duration) -> CompactionStatus {
-        let waited =
-            self.shared.changed.wait_timeout_while(self.shared.lock(), timeout, |state| state.status.is_running);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.shared.state.lock();
+        self.shared.changed.wait_while_for(&mut state, |state| state.status.is_running, timeout);
         self.shared.status(&state)
     }
 
@@ -114,7 +115,7 @@ impl Compactor {
     /// Cancels a running compaction, and waits for the thread.
     pub(super) fn stop(&mut self) {
         // Under the lock, so that the thread can't miss the notification.
-        let state = self.shared.lock();
+        let state = self.shared.state.lock();
         self.shared.control.is_cancelled.store(true, Ordering::Relaxed);
         drop(state);
         self.shared.changed.notify_all();
@@ -131,8 +132,10 @@ impl Shared {
             files.into_iter().map(|file| ScheduledFile { file, schedule: Schedule::new(wait) }).collect();
         while !self.is_cancelled() {
             let is_idle = |state: &mut State| state.requested.is_none() && !self.is_cancelled();
-            let waited = self.changed.wait_timeout_while(self.lock(), MEASURE_INTERVAL, is_idle);
-            let requested = waited.unwrap_or_else(PoisonError::into_inner).0.requested.take();
+            let mut state = self.state.lock();
+            self.changed.wait_while_for(&mut state, is_idle, MEASURE_INTERVAL);
+            let requested = state.requested.take();
+            drop(state);
             match requested {
                 Some(scope) => self.serve(&mut files, scope),
                 None if after.is_some() => files.iter_mut().for_each(|file| self.compact_if_due(file)),
@@ -157,18 +160,18 @@ impl Shared {
             }
         }
         self.control.copied_bytes.store(0, Ordering::Relaxed);
-        self.lock().status.total_bytes = total_bytes;
+        self.state.lock().status.total_bytes = total_bytes;
         let mut net_bytes = 0;
         for file in chosen {
             match self.compact(file) {
                 Ok(freed_bytes) => {
                     net_bytes += freed_bytes;
-                    self.lock().status.freed_bytes = u64::try_from(net_bytes).unwrap_or(0);
+                    self.state.lock().status.freed_bytes = u64::try_from(net_bytes).unwrap_or(0);
                 }
-                Err(error) => self.lock().status.errors.push(format!("{}: {error}", file.file.label())),
+                Err(error) => self.state.lock().status.errors.push(format!("{}: {error}", file.file.label())),
             }
         }
-        self.lock().status.is_running = false;
+        self.state.lock().status.is_running = false;
         self.changed.notify_all();
     }
 
@@ -206,9 +209,5 @@ impl Shared {
 
     fn is_cancelled(&self) -> bool {
         self.control.is_cancelled.load(Ordering::Relaxed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

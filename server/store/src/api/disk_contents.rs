@@ -82,7 +82,7 @@ impl Store {
 impl DiskContents {
     fn add(&mut self, shard: &Shard) -> Result<(), ReadError> {
         let mut logs = 0;
-        for (name, head) in shard.feed_logs.heads().iter() {
+        for (name, head) in shard.feed_logs.heads.read().iter() {
             let bucket = self.buckets.entry(String::from_utf8_lossy(name).into_owned()).or_default();
             (bucket.log, bucket.feed_ms) = (bucket.log + head.bytes, head.retention_ms);
             logs += head.bytes;
@@ -113,7 +113,7 @@ impl DiskContents {
         self.indexes += others.saturating_sub(stored_logs.max(logs - pending_logs));
 
         let records = bytes_of(&[RECORDS, BLOCKS])? + (pending - pending_logs);
-        if sizes.is_empty() && shard.forest().records() > 0 {
+        if sizes.is_empty() && shard.forest.read().records() > 0 {
             self.data += records;
         }
         for (name, bytes, _) in &mut sizes {

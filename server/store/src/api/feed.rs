@@ -37,7 +37,7 @@ impl Store {
     pub fn set_feeds(&self, retentions_ms: BTreeMap<String, u64>) {
         let retentions_ms = Arc::new(retentions_ms);
         for shard in self.shards() {
-            *shard.feed_logs.retentions_ms() = Arc::clone(&retentions_ms);
+            *shard.feed_logs.retentions_ms.lock() = Arc::clone(&retentions_ms);
             shard.feed_logs.is_outdated.store(true, Ordering::Release);
             shard.queue.wake();
         }
@@ -45,12 +45,12 @@ impl Store {
 
     /// The longest retention of any log.
     pub fn feed_retention_ms(&self) -> Option<u64> {
-        self.shard(0).feed_logs.retentions_ms().values().copied().max()
+        self.shard(0).feed_logs.retentions_ms.lock().values().copied().max()
     }
 
     /// The size of all logs.
     pub fn feed_bytes(&self) -> u64 {
-        self.shards().map(|shard| shard.feed_logs.heads().values().map(|head| head.bytes).sum::<u64>()).sum()
+        self.shards().map(|shard| shard.feed_logs.heads.read().values().map(|head| head.bytes).sum::<u64>()).sum()
     }
 
     /// Returns a receiver that is notified whenever a log changes.
@@ -131,7 +131,7 @@ impl Store {
 
     /// The name of the log that has a bucket's changes, and its head in each shard.
     fn feed_heads<'n>(&self, bucket: &'n str) -> Result<(&'n str, Vec<ShardHeads>), Failure> {
-        let is_wanted = |name: &&str| self.shard(0).feed_logs.retentions_ms().contains_key(*name);
+        let is_wanted = |name: &&str| self.shard(0).feed_logs.retentions_ms.lock().contains_key(*name);
         let Some(name) = [bucket, ALL_BUCKETS].into_iter().find(is_wanted) else {
             let message = format!(
                 "the change feed of bucket {bucket} is not enabled; nothing was read. Enable it with the bucket option \
@@ -140,7 +140,7 @@ impl Store {
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         };
         let heads = self.shards().map(|shard| {
-            let heads = shard.feed_logs.heads();
+            let heads = shard.feed_logs.heads.read();
             let enabled = |name: &str| heads.get(name.as_bytes()).copied().filter(|head| head.retention_ms > 0);
             Some((enabled(name)?, enabled(ALL_BUCKETS).filter(|_| name != ALL_BUCKETS)))
         });

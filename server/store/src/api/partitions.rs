@@ -55,7 +55,7 @@ impl Store {
     pub fn partition_statuses(&self) -> Vec<PartitionStatus> {
         let mut statuses: Vec<PartitionStatus> = Vec::new();
         for shard in self.shards() {
-            statuses.extend(shard.views().values().map(PartitionRow::status));
+            statuses.extend(shard.views.read().values().map(PartitionRow::status));
         }
         statuses.sort_unstable_by_key(|status| (status.view.bits, status.view.prefix));
         // With fewer partitions than shards, several shards have a part of one partition.
@@ -73,7 +73,7 @@ impl Store {
     pub fn partition_status(&self, bits: u8, prefix: u32) -> Option<PartitionStatus> {
         let mut statuses = shards_of(prefix, bits, self.identity().shards).filter_map(|number| {
             let shard = self.shard(number);
-            let known = shard.views().get(&(bits, prefix)).copied()?;
+            let known = shard.views.read().get(&(bits, prefix)).copied()?;
             // Only the row on disk has the current count. If it can't be read, the shard is recorded as damaged.
             Some(read_row(&shard.tables, (bits, prefix)).unwrap_or(known).status())
         });
@@ -96,7 +96,7 @@ impl Store {
     /// and before that, if the view has more bits than the rows here or names a layout that the node lacks, fetch the
     /// layouts and make the rows follow them.
     pub fn check(&self, view: &View, store_key: &StoreKey) -> Result<(), Refusal> {
-        let views = self.shard(self.shard_of(store_key)).views();
+        let views = self.shard(self.shard_of(store_key)).views.read();
         check_read(row_of(&views, store_key, view.bits), store_key, view)
     }
 
@@ -105,7 +105,7 @@ impl Store {
     /// record alone is longer.
     pub fn read_range(&self, view: &View, after: Option<StoreKey>, bytes_max: u32) -> MoveAnswer {
         let first = view.first_key();
-        let is_moved = match row_of(&self.shard(self.shard_of(&first)).views(), &first, view.bits) {
+        let is_moved = match row_of(&self.shard(self.shard_of(&first)).views.read(), &first, view.bits) {
             None => return MoveAnswer::Unknown,
             Some(row) => row.is_moved,
         };
@@ -133,7 +133,7 @@ impl Store {
     pub fn view_feed(&self) -> Arc<ViewFeed> {
         let feed = self.feeds.open();
         for shard in self.shards() {
-            feed.publish(shard.views().values().map(|row| row.view));
+            feed.publish(shard.views.read().values().map(|row| row.view));
         }
         feed
     }

@@ -27,7 +27,7 @@ impl Store {
 /// Estimates the size of a shard's records. Keys are uniformly distributed hashes, so evenly spaced samples are as good
 /// as random ones.
 fn record_bytes(shard: &Shard, shards: u8) -> Option<u64> {
-    let (count, view) = (shard.forest().records(), shard.tables.view().ok()?);
+    let (count, view) = (shard.forest.read().records(), shard.tables.view().ok()?);
     let (first, last) = (first_key_of(shard.number, shards), last_key_of(shard.number, shards));
     let (mut bytes, mut sampled) = (0, 0);
     if count <= SAMPLES {

@@ -99,7 +99,7 @@ impl Store {
         loop {
             let key = TreePath { prefix: at, bits: 64 }.first_key();
             let shard = self.shard(shard_of(&key, shards));
-            let forest = shard.forest();
+            let forest = shard.forest.read();
             let found = find_row(&key, bits, |bits, prefix| Some((bits, prefix, forest.leaf((bits, prefix), at)?.0)));
             drop(forest);
             let Some((own_bits, own_prefix, leaf)) = found else {

@@ -94,7 +94,7 @@ impl<'s> Snapshot<'s> {
             let number = shard_of(&operation.store_key, self.store.identity().shards);
             let (_, rows) = match views.take() {
                 Some((of, rows)) if of == number => views.insert((of, rows)),
-                _ => views.insert((number, self.store.shard(number).views())),
+                _ => views.insert((number, self.store.shard(number).views.read())),
             };
             let row = row_of(rows, &operation.store_key, operation.view.bits);
             results.push(match (check_read(row, &operation.store_key, &operation.view), found) {

@@ -118,7 +118,7 @@ impl StoreStatus {
 /// Whether the disk would have ample space if each of `count` shards returned as many free pages as this one has. An
 /// emptied file keeps its size until it is compacted, for which a full disk has no space.
 fn has_ample_pages(shard: &Shard, count: usize) -> bool {
-    let (tables, reusable_bytes) = (shard.tables.current(), shard.gauges.space().usage.reusable_bytes());
+    let (tables, reusable_bytes) = (shard.tables.current(), shard.gauges.space.lock().usage.reusable_bytes());
     filesystem::is_overwritten_in_place(&tables.file)
         && filesystem::space_levels(&tables.file, reusable_bytes * count as u64).0 == SpaceLevel::Ample
 }
@@ -126,15 +126,15 @@ fn has_ample_pages(shard: &Shard, count: usize) -> bool {
 impl ShardStatus {
     fn of(shard: &Shard) -> Self {
         let gauges = &shard.gauges;
-        let space = *gauges.space();
+        let space = *gauges.space.lock();
         let (waiting_writes, waiting_bytes) = shard.queue.waiting();
         Self {
             health: shard.health.read(),
             pressure: space.usage.pressure(),
             space_level: space.level(Instant::now()),
             used_percent: space.usage.used_percent(),
-            records: shard.forest().records(),
-            partitions: shard.views().len(),
+            records: shard.forest.read().records(),
+            partitions: shard.views.read().len(),
             live_bytes: space.usage.live_bytes,
             capacity_bytes: space.usage.capacity_bytes,
             disk_bytes: filesystem::occupied_bytes(&shard.tables.current().file),

@@ -72,7 +72,7 @@ impl Store {
         let reached = reached.map_err(|error| error::unreadable(&shard.note_read_error(&error)))?;
         #[cfg(test)]
         {
-            shard.expiry.reads.lock().unwrap().1 += scan.records;
+            shard.expiry.reads.lock().1 += scan.records;
         }
         Ok(SweepPage { candidates: scan.candidates, next: (reached < end).then_some(reached) })
     }
@@ -151,7 +151,7 @@ impl Scan<'_> {
         }
         #[cfg(test)]
         {
-            self.shard.expiry.reads.lock().unwrap().0 += page.visited;
+            self.shard.expiry.reads.lock().0 += page.visited;
         }
     }
 

@@ -37,7 +37,7 @@ impl Store {
         }
         let shard = self.shard(first);
         let answer = answer(shard, question, bytes_read);
-        let views = shard.views();
+        let views = shard.views.read();
         match merkle::check(row_of(&views, &question.path.first_key(), question.view.bits), question) {
             Ok(()) => answer,
             Err(Refusal::Stale(view)) => TreeAnswer::Stale(view),
@@ -51,7 +51,7 @@ impl Store {
 
     /// Whether the nodes in memory answer a question, so that it reads no records.
     pub fn has_tree_answer(&self, TreeRequest { view, path, ask }: &TreeRequest) -> bool {
-        let forest = || self.shard(self.shard_of(&path.first_key())).forest();
+        let forest = || self.shard(self.shard_of(&path.first_key())).forest.read();
         path.bits >= view.bits && path.is_sound() && forest().answer(partition_id(view), path, *ask).is_some()
     }
 
@@ -73,7 +73,7 @@ impl Store {
 
     /// The approximate memory of the hash trees.
     pub fn tree_bytes(&self) -> usize {
-        self.shards().map(|shard| shard.forest().memory_bytes()).sum()
+        self.shards().map(|shard| shard.forest.read().memory_bytes()).sum()
     }
 }
 
@@ -87,7 +87,7 @@ fn answer(shard: &Shard, question: &TreeRequest, bytes_read: &mut u64) -> TreeAn
         // The caller checks the question afterwards and reports what is wrong with it.
         return TreeAnswer::Failed(Failure::new(ErrorCode::InvalidRequest, "no such path; nothing was compared"));
     }
-    if let Some(answer) = shard.forest().answer(partition_id(view), path, *ask) {
+    if let Some(answer) = shard.forest.read().answer(partition_id(view), path, *ask) {
         return answer;
     }
     let most = match ask {

@@ -4,9 +4,10 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::filesystem;
 use crate::error::OpenError;
@@ -43,7 +44,7 @@ impl Ballast {
 
     /// Deletes the ballast. Returns whether that freed any space.
     pub(crate) fn release(&self) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.held_bytes == 0 {
             return false;
         }
@@ -53,7 +54,7 @@ impl Ballast {
 
     /// Creates the ballast again if it was deleted or is too small, and the disk has several times as much free space.
     pub(crate) fn restore(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.held_bytes >= BALLAST_BYTES_MAX || state.tried.is_some_and(|tried| tried.elapsed() < BALLAST_PAUSE) {
             return;
         }

@@ -6,10 +6,12 @@ use std::{
     fs,
     path::PathBuf,
     sync::{
-        Mutex, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicU8, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 use super::filesystem;
 
@@ -72,14 +74,14 @@ impl SharedHealth {
     }
 
     pub(crate) fn read(&self) -> Health {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.health.lock().clone()
     }
 
     /// Records damage; `part` names the part of the store in the log. A failed part that turns out to be damaged counts
     /// as damaged, which is the stricter of the two.
     pub(crate) fn damaged(&self, part: impl Display, what: impl Into<String>) {
         let what = what.into();
-        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut health = self.health.lock();
         if !matches!(*health, Health::Damaged(_)) {
             tracing::error!(%part, what, "the store is damaged: it is read-only now; restart the node to repair it, and replace the node if \
                  the damage persists");
@@ -105,7 +107,7 @@ impl SharedHealth {
     /// Records a failed commit.
     pub(crate) fn failed(&self, part: impl Display, what: impl Into<String>) {
         let what = what.into();
-        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut health = self.health.lock();
         if matches!(*health, Health::Sound) {
             tracing::error!(%part, what, "the store failed: it is read-only until the node restarts");
             *health = Health::Failed(what);

@@ -6,9 +6,11 @@ use std::{
     mem,
     ops::Range,
     panic::{self, AssertUnwindSafe},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread::{self, JoinHandle},
 };
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Maximum number of threads. At two milliseconds per read, they reach the 16,000 IOPS of a large cloud volume. Each
 /// holds at most one of LMDB's reader slots.
@@ -45,7 +47,7 @@ impl ReadPool {
         if steps == 0 {
             return true;
         }
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         if state.queued_steps >= queued_max || state.threads.is_empty() && !self.0.start_thread(&mut state) {
             return false;
         }
@@ -57,14 +59,14 @@ impl ReadPool {
 
     #[cfg(test)]
     pub(crate) fn threads(&self) -> usize {
-        self.0.lock().threads.len()
+        self.0.state.lock().threads.len()
     }
 }
 
 impl Drop for ReadPool {
     /// Cancels the queued steps, and waits for the running ones.
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.is_closed = true;
         let (threads, canceled) = (mem::take(&mut state.threads), mem::take(&mut state.batches));
         drop((state, canceled));
@@ -77,12 +79,12 @@ impl Drop for ReadPool {
 
 impl Shared {
     fn run(self: Arc<Self>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_waking = false;
         while !state.is_closed {
             let Some((work, steps)) = state.batches.pop_front() else {
                 state.idle_threads += 1;
-                state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.wake.wait(&mut state);
                 state.idle_threads -= 1;
                 state.is_waking = false;
                 continue;
@@ -94,7 +96,7 @@ impl Shared {
             self.wake_next(state);
             // The panic hook has logged the bug. The pool must not lose a thread to it.
             let _ = panic::catch_unwind(AssertUnwindSafe(move || work(steps.start)));
-            state = self.lock();
+            state = self.state.lock();
         }
     }
 
@@ -121,10 +123,6 @@ impl Shared {
         state.is_waking = true;
         true
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[cfg(test)]
@@ -136,7 +134,7 @@ impl ReadPool {
         let all_started = Arc::clone(&started);
         assert!(self.submit(THREADS_MAX, usize::MAX, move |_| {
             started.wait();
-            let _ = released.lock().unwrap().recv();
+            let _ = released.lock().recv();
         }));
         all_started.wait();
         release

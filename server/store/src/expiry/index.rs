@@ -11,12 +11,10 @@
 //! value  position u64 | merged_before u32 | the last covered store key, omitted if all are covered
 //! ```
 
-use std::{
-    iter,
-    sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicU32},
-};
+use std::{iter, sync::atomic::AtomicU32};
 
 use dynamo::ident::StoreKey;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::entry::{Entry, Location};
@@ -48,7 +46,7 @@ const METADATA_NAME: &str = "expiry";
 pub(crate) struct ExpiryIndex {
     /// The index header; `None` while the index is missing or outdated, in which case writes do not maintain it.
     header: Mutex<Option<Header>>,
-    corrections: Mutex<Vec<Correction>>,
+    pub(crate) corrections: Mutex<Vec<Correction>>,
     /// Asks the writer to merge the time slots before this one into the overdue slot.
     pub(crate) merge_before: AtomicU32,
     /// Numbers of index entries and of records that sweeps have read.
@@ -87,12 +85,12 @@ impl ExpiryIndex {
 
     /// Call it before taking the view in which entries are read.
     pub(crate) fn header(&self) -> Option<Header> {
-        *self.header.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.header.lock()
     }
 
     /// For the writer, after the commit and before its acknowledgment.
     pub(crate) fn publish(&self, header: Header) {
-        *self.header.lock().unwrap_or_else(PoisonError::into_inner) = Some(header);
+        *self.header.lock() = Some(header);
     }
 
     pub(crate) fn edit(&self) -> Option<ExpiryEdit> {
@@ -102,14 +100,10 @@ impl ExpiryIndex {
     /// Queues a correction for the writer. `record` is empty if there is none.
     pub(crate) fn correct(&self, obsolete: Location, entry: Option<Entry>, record: &[u8]) {
         let correction = Correction { obsolete, entry, record_hash: xxh3_64(record) };
-        let mut corrections = self.corrections();
+        let mut corrections = self.corrections.lock();
         if corrections.len() < CORRECTIONS_MAX {
             corrections.push(correction);
         }
-    }
-
-    pub(crate) fn corrections(&self) -> MutexGuard<'_, Vec<Correction>> {
-        self.corrections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,11 +2,12 @@
 //! A worker is a single-threaded async runtime, and waking it for every write would cost more than the write.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
 use dynamo::replica::{Minted, ReplicaReply};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A notification to a worker about one of its writes.
@@ -60,18 +61,13 @@ impl CompletionQueue {
 
     /// Moves the results to the end of `into`, oldest first.
     pub fn drain(&self, into: &mut Vec<Completion>) {
-        append(into, &mut self.lock());
+        append(into, &mut self.arrived.lock());
     }
 
     /// Adds results and wakes the worker once.
     pub(crate) fn deliver(&self, mut completions: Vec<Completion>) {
-        append(&mut self.lock(), &mut completions);
+        append(&mut self.arrived.lock(), &mut completions);
         self.wake.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Completion>> {
-        // A panic while the lock was held leaves the list usable.
-        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
@@ -17,6 +17,7 @@ use dynamo::{
     operation::{Address, Failure},
     replica::{Adoption, Write, WriteOperation},
 };
+use parking_lot::{Condvar, Mutex};
 
 use super::{
     completion::CompletionQueue,
@@ -357,7 +358,7 @@ impl<O> Default for Queue<O> {
 impl<O: Payload> Queue<O> {
     /// Lowers the limit of queued bytes.
     pub(crate) fn limit_bytes(&self, bytes_max: usize) {
-        self.lock().bytes_max = bytes_max.min(QUEUE_BYTES_MAX);
+        self.state.lock().bytes_max = bytes_max.min(QUEUE_BYTES_MAX);
     }
 
     /// Adds a batch, or returns it if the queue is full.
@@ -369,7 +370,7 @@ impl<O: Payload> Queue<O> {
         Flow { id: flow, in_flight }: Flow,
     ) -> Result<(), Rejected<O>> {
         let bytes = bytes_of(&submissions);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let refuse = |failure, submissions| Err(Rejected { failure, submissions });
         if state.is_closed {
             return refuse(error::closing(), submissions);
@@ -412,7 +413,7 @@ impl<O: Payload> Queue<O> {
 
     /// Adds work with `add` and wakes the writer, unless the queue is closed.
     fn enqueue(&self, add: impl FnOnce(&mut State<O>)) -> Result<(), Failure> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(error::closing());
         }
@@ -434,7 +435,7 @@ impl<O: Payload> Queue<O> {
 
     /// Makes an idle writer do what it does between groups. Does not block.
     pub(crate) fn wake(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_empty() {
             state.short.push_back(Job::Wake);
         }
@@ -455,11 +456,8 @@ impl<O: Payload> Queue<O> {
     /// so that they are durable sooner. Returns `None` when the queue is closed and empty, and an empty group after the
     /// timeout.
     pub(crate) fn take(&self, limits: GroupLimits, timeout: Duration) -> Option<Group<O>> {
-        let mut state = self.lock();
-        if state.is_empty() && !state.is_closed {
-            let waited = self.changed.wait_timeout_while(state, timeout, |state| state.is_empty() && !state.is_closed);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| state.is_empty() && !state.is_closed, timeout);
         if state.is_empty() && state.is_closed {
             return None;
         }
@@ -485,23 +483,19 @@ impl<O: Payload> Queue<O> {
 
     /// Refuses new work. What is in the queue is still taken.
     pub(crate) fn close(&self) {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         self.changed.notify_all();
     }
 
     /// Whether [`Queue::take`] would have to wait. It never waits itself, so that it can be asked again and again.
     pub(crate) fn looks_empty(&self) -> bool {
-        self.state.try_lock().is_ok_and(|state| state.is_empty() && !state.is_closed)
+        self.state.try_lock().is_some_and(|state| state.is_empty() && !state.is_closed)
     }
 
     /// The number of writes in the queue, and their bytes.
     pub(crate) fn waiting(&self) -> (usize, usize) {
-        let state = self.lock();
+        let state = self.state.lock();
         (state.writes, state.bytes)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<O>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -588,7 +582,7 @@ mod tests {
         queue.submit(completions, batch, Flow::default()).unwrap();
         // However slowly this test runs.
         let later = Some(Instant::now() + Duration::from_secs(3_600));
-        let mut state = queue.lock();
+        let mut state = queue.state.lock();
         (state.short_at, state.long_at) = (later, later);
     }
 
@@ -628,7 +622,7 @@ mod tests {
         submit(&queue, &completions, 5_002..5_003);
         assert_eq!(take(&queue, LIMITS), [5_002]);
         assert_eq!(take(&queue, LIMITS), (64..128).collect::<Vec<_>>());
-        queue.lock().short_at = None;
+        queue.state.lock().short_at = None;
         assert_eq!(take(&queue, LIMITS), (128..1_000).collect::<Vec<_>>());
         assert_eq!(queue.waiting(), (0, 0));
     }
@@ -639,7 +633,7 @@ mod tests {
         submit(&queue, &completions, 0..1_000);
         submit(&queue, &completions, 5_000..5_001);
         assert_eq!(take(&queue, LIMITS), [5_000]);
-        queue.lock().long_at = None;
+        queue.state.lock().long_at = None;
         assert_eq!(take(&queue, LIMITS).len(), 64);
         queue.close();
         assert_eq!(take(&queue, LIMITS).len(), 64, "what is in the queue is still taken");
@@ -695,7 +689,7 @@ mod tests {
         let is_shared = |single_ago, long_ago| {
             submit(&queue, &completions, 0..1);
             let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds));
-            let mut state = queue.lock();
+            let mut state = queue.state.lock();
             (state.single_at, state.long_at) = (ago(single_ago).map(|at| at + Duration::from_secs(60)), ago(long_ago));
             drop(state);
             queue.take(LIMITS, Duration::ZERO).unwrap().is_shared
@@ -719,14 +713,14 @@ mod tests {
         submit(&queue, &completions, 0..200);
         let shared = Arc::clone(&queue);
         let waiter = std::thread::spawn(move || shared.wait_for_submitted());
-        while queue.lock().barriers.is_empty() {
+        while queue.state.lock().barriers.is_empty() {
             std::thread::yield_now();
         }
         let mut taken = Vec::new();
         while !taken.contains(&199) {
             submit(&queue, &completions, 5_000..5_001);
             taken = take(&queue, LIMITS);
-            assert_eq!(queue.lock().barriers.len(), 1, "the writer has not finished {taken:?}");
+            assert_eq!(queue.state.lock().barriers.len(), 1, "the writer has not finished {taken:?}");
         }
         submit(&queue, &completions, 1_000..2_000);
         take(&queue, LIMITS);

@@ -3,7 +3,7 @@
 
 use std::{
     path::Path,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -110,7 +110,7 @@ impl Hints {
         submissions: Vec<HintSubmission>,
     ) -> Result<(), Rejected<HintOperation>> {
         // Held until they are queued, so that each is either noted or precedes the barrier of `start_key_tracking`.
-        let mut noted = self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.shared.noted.lock();
         if let Some(notes) = &mut *noted {
             submissions.iter().for_each(|submission| notes.add_key(submission.operation.store_key()));
         }

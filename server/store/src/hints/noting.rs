@@ -1,7 +1,7 @@
 //! Records which keys have hints during an *audit*, the cluster-wide check that precedes the purging of tombstones. A
 //! hint may hold an older copy of a record that is about to be purged.
 
-use std::{ops::ControlFlow, sync::PoisonError};
+use std::ops::ControlFlow;
 
 use dynamo::{hint::HintKey, operation::Failure, reap::Notes};
 
@@ -14,7 +14,7 @@ impl Hints {
     /// Starts recording the key of every submitted operation, and returns the key set `notes` with the keys of all
     /// existing hints added. Together, the two cover every hint that can be read after this call returns. Blocks.
     pub fn start_key_tracking(&self, mut notes: Notes) -> Result<Notes, Failure> {
-        *self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner) = Some(notes.clone());
+        *self.shared.noted.lock() = Some(notes.clone());
         self.shared.queue.wait_for_submitted()?;
         let mut from = self.backlog().iter().map(|(target, _)| HintKey::first_of(*target)).min();
         while let Some(first) = from.take() {
@@ -31,6 +31,6 @@ impl Hints {
 
     /// Stops recording, and returns the keys of the operations that were submitted since [`Hints::start_key_tracking`].
     pub fn stop_noting(&self) -> Notes {
-        self.shared.noted.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
+        self.shared.noted.lock().take().unwrap_or_default()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError, RwLock, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use dynamo::{
@@ -10,6 +10,7 @@ use dynamo::{
     ident::{NodeId, StoreKey},
     reap::Notes,
 };
+use parking_lot::{Mutex, RwLock};
 
 use super::environment::{HintTables, NAME, OpenHints};
 use crate::{
@@ -76,38 +77,38 @@ impl SharedHints {
 
     /// The number of refused hints of each owner that has any.
     pub(super) fn refused(&self) -> BTreeMap<NodeId, u64> {
-        self.gauges.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.gauges.refused.lock().clone()
     }
 
     pub(super) fn note_refused(&self, target: NodeId) {
-        *self.gauges.refused.lock().unwrap_or_else(PoisonError::into_inner).entry(target).or_insert(0) += 1;
+        *self.gauges.refused.lock().entry(target).or_insert(0) += 1;
     }
 
     /// The hints of each owner.
     pub(super) fn backlog(&self) -> Vec<(NodeId, HintUsage)> {
-        self.committed.read().unwrap_or_else(PoisonError::into_inner).backlog.clone()
+        self.committed.read().backlog.clone()
     }
 
     /// Whether a hint of the key was set aside.
     pub(super) fn is_aside(&self, store_key: &StoreKey) -> bool {
-        self.committed.read().unwrap_or_else(PoisonError::into_inner).aside.contains(store_key)
+        self.committed.read().aside.contains(store_key)
     }
 
     pub(super) fn aside_count(&self) -> u64 {
-        self.committed.read().unwrap_or_else(PoisonError::into_inner).aside_count
+        self.committed.read().aside_count
     }
 
     /// Shows readers the hints that are about to be set aside. This happens before the commit, so that a reader finds a
     /// hint either among the hints or here. If the commit fails, the hints still can't be verified.
     pub(super) fn publish_set_aside(&self, aside: &[StoreKey]) {
         if !aside.is_empty() {
-            self.committed.write().unwrap_or_else(PoisonError::into_inner).aside.extend(aside);
+            self.committed.write().aside.extend(aside);
         }
     }
 
     /// Shows readers what a commit has changed: the hints of each owner, and the number that were set aside.
     pub(super) fn publish(&self, backlog: Vec<(NodeId, HintUsage)>, aside: &[StoreKey]) {
-        let mut committed = self.committed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut committed = self.committed.write();
         committed.backlog = backlog;
         committed.aside_count += aside.len() as u64;
     }

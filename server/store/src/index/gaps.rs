@@ -8,8 +8,9 @@
 use std::{
     collections::BTreeMap,
     ops::{Bound, ControlFlow, Range},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 use super::entries::{Scope, is_sound};
 use crate::{
@@ -43,12 +44,12 @@ struct State {
 
 impl Gaps {
     pub(crate) fn around(&self, key: &[u8]) -> Option<Range<Vec<u8>>> {
-        self.lock().around(key)
+        self.0.lock().around(key)
     }
 
     /// Splits the gap that contains `key`, if any. Must be called before an entry is committed under that key.
     pub(crate) fn split(&self, key: &[u8]) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if let Some(Range { start, end }) = state.around(key) {
             state.ends.remove(&start);
             state.insert(start..key.to_vec());
@@ -57,21 +58,21 @@ impl Gaps {
     }
 
     pub(crate) fn note_deleted(&self, scope: &Scope, key: Vec<u8>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.deleted.len() < DELETED_MAX {
             state.deleted.push((scope.clone(), key));
         }
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !self.lock().deleted.is_empty()
+        !self.0.lock().deleted.is_empty()
     }
 
     /// For the writer, between commits: searches for the gap around one deleted entry.
     pub(crate) fn step(&self, view: &View<'_, Tables>) -> Result<(), ReadError> {
-        let Some((scope, key)) = self.lock().deleted.last().cloned() else { return Ok(()) };
+        let Some((scope, key)) = self.0.lock().deleted.last().cloned() else { return Ok(()) };
         let [down, up] = [false, true].map(|is_forward| self.extend(view, &scope.prefix(), key.clone(), is_forward));
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.deleted.pop();
         let ((start, before), (end, after)) = (down?, up?);
         if before.max(after) >= STEP_ENTRIES {
@@ -111,10 +112,6 @@ impl Gaps {
                 Some(gap) => (bound, cost) = (if is_forward { gap.end } else { gap.start }, cost + ENTRIES_MIN),
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,12 +4,11 @@
 use std::{
     collections::VecDeque,
     ops::ControlFlow,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64},
-    },
+    sync::atomic::{AtomicBool, AtomicU64},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     entries::{MARKER, Scope},
@@ -42,7 +41,7 @@ pub(crate) struct Indexes {
     #[cfg(test)]
     pub(crate) steps_left: Mutex<Option<usize>>,
     /// The job queue, whose first job is running. Only the writer removes jobs.
-    jobs: Mutex<VecDeque<Job>>,
+    pub(crate) jobs: Mutex<VecDeque<Job>>,
 }
 
 #[derive(Clone, Debug)]
@@ -102,12 +101,6 @@ impl Job {
     pub(crate) fn excludes(&self, other: &Self) -> bool {
         let is_second_scrub = self.purpose == Purpose::Scrub && other.purpose == Purpose::Scrub;
         self.scope == other.scope || self.purpose == Purpose::Reset || is_second_scrub
-    }
-}
-
-impl Indexes {
-    pub(crate) fn jobs(&self) -> MutexGuard<'_, VecDeque<Job>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

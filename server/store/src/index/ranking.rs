@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -21,6 +20,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     record::{self, Record},
 };
+use parking_lot::Mutex;
 
 use super::{
     entries::RecordChange,
@@ -105,7 +105,7 @@ impl Rankings {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.lock().bytes
+        self.state.lock().bytes
     }
 
     /// See `Store::rank`.
@@ -116,7 +116,7 @@ impl Rankings {
         record: Option<&Record>,
         (began, now): (u64, u64),
     ) -> Result<Ranked, Failure> {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         if state.all.get(&key).is_some_and(|ranking| ranking.is_obsolete(now)) {
             state.remove(&key);
         }
@@ -143,7 +143,7 @@ impl Rankings {
 
     /// For the writer: advances a ranking that a reader waits for. Returns whether there was one.
     pub(crate) fn step(&self, number: u8, tables: &SharedTables<Tables>) -> Result<bool, ReadError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let at = state.wanted.iter().position(|(shard, _)| *shard == number);
         let Some(wanted @ (_, key)) = at.and_then(|at| state.wanted.remove(at)) else { return Ok(false) };
         let Some(ranking) = state.all.get(&key).filter(|it| it.has_work(it.read.1)) else { return Ok(true) };
@@ -158,7 +158,7 @@ impl Rankings {
             for expiry in due {
                 let item = query.address(Bytes::copy_from_slice(&expiry.1)).store_key;
                 let record = view.get(RECORDS, &item.0)?.map(|it| it.into_bytes()).unwrap_or_default();
-                self.change(&mut self.lock(), key, |ranking| ranking.expire(expiry, item, &record));
+                self.change(&mut self.state.lock(), key, |ranking| ranking.expire(expiry, item, &record));
             }
             return Ok(true);
         };
@@ -168,7 +168,7 @@ impl Rankings {
             records.push((store_key(key), Bytes::copy_from_slice(record)));
             Ok(())
         })?;
-        self.change(&mut self.lock(), key, |ranking| {
+        self.change(&mut self.state.lock(), key, |ranking| {
             // Otherwise it was evicted meanwhile, and has started again.
             if ranking.progress == progress {
                 ranking.progress = next.map_or(Progress::Complete, |next| Progress::Building(store_key(&next)));
@@ -181,7 +181,7 @@ impl Rankings {
     /// Keeps the changes that concern a ranking. One that is requested later reads the records itself.
     pub(crate) fn retain_ranked(&self, changes: &mut Vec<RecordChange>) {
         if !changes.is_empty() {
-            let state = self.lock();
+            let state = self.state.lock();
             changes.retain(|change| state.near(&change.key).next().is_some());
         }
     }
@@ -189,7 +189,7 @@ impl Rankings {
     /// For the writer, after a commit.
     pub(crate) fn update(&self, changes: &[RecordChange]) {
         for some in changes.chunks(STEP_RECORDS) {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             for change in some {
                 for key in state.near(&change.key).collect::<Vec<_>>() {
                     self.change(&mut state, key, |ranking| ranking.update(change));
@@ -201,7 +201,7 @@ impl Rankings {
     /// Makes the refusals of oversized rankings older.
     #[cfg(test)]
     pub(super) fn age_refusals(&self, by: Duration) {
-        for ranking in self.lock().all.values_mut() {
+        for ranking in self.state.lock().all.values_mut() {
             if let Progress::TooLarge(since) = &mut ranking.progress {
                 *since -= by;
             }
@@ -227,10 +227,6 @@ impl Rankings {
             let Some((&victim, _)) = state.all.iter().min_by_key(|(_, ranking)| worth(ranking)) else { break };
             state.remove(&victim);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

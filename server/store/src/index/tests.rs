@@ -120,7 +120,7 @@ impl Fixture {
     }
 
     fn is_idle(&self) -> bool {
-        self.store.shard(0).indexes.jobs().is_empty()
+        self.store.shard(0).indexes.jobs.lock().is_empty()
     }
 
     fn settle(&self) {

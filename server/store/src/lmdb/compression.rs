@@ -49,7 +49,7 @@ struct BucketChanges {
 /// can be written to it either.
 pub(super) fn open(tables: &impl Journalled) {
     let buckets = Pages::mapped(tables).ok().and_then(|pages| dictionaries::buckets(&pages).ok());
-    *tables.mapping().state.compression.stored() = Arc::new(buckets.unwrap_or_default());
+    *tables.mapping().state.compression.stored.lock() = Arc::new(buckets.unwrap_or_default());
 }
 
 /// Compresses the records among the changes of a transaction, and adds the metadata entries that they need.
@@ -67,7 +67,7 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
                     return None;
                 }
                 let records = records.iter().filter_map(|at| changes[*at].2.as_deref());
-                state.compression.trainer().train(&bucket, records, !state.is_copy.load(Ordering::Relaxed))
+                state.compression.trainer.lock().train(&bucket, records, !state.is_copy.load(Ordering::Relaxed))
             };
             let Copies { names, mut sound } = dictionaries::copies(&pages, &bucket)?;
             let missing = COPIES.saturating_sub(sound.iter().filter(|copy| Some(*copy) == sound.last()).count());
@@ -99,7 +99,7 @@ pub(crate) fn compress(tables: &impl Journalled, changes: &mut Vec<StoredChange<
                 usage_name(&bucket),
                 [plain_bytes, stored_bytes].map(u64::to_le_bytes).as_flattened(),
             ));
-            let mut stored = state.compression.stored();
+            let mut stored = state.compression.stored.lock();
             if !stored.contains(&bucket) {
                 Arc::make_mut(&mut stored).insert(bucket);
             }
@@ -139,9 +139,9 @@ pub(crate) fn is_far_below_limit(tables: &impl Journalled, live_bytes: u64) -> b
 fn by_bucket(tables: &impl Journalled, changes: &[StoredChange<'_>]) -> heed::Result<BTreeMap<String, BucketChanges>> {
     let (state, mut buckets) = (&tables.mapping().state.compression, BTreeMap::<String, BucketChanges>::new());
     let selected = state.selected();
-    let stored = Arc::clone(&state.stored());
+    let stored = Arc::clone(&state.stored.lock());
     let kept = state.kept.get().filter(|_| tables.mapping().state.is_copy.load(Ordering::Relaxed));
-    let damaged = std::mem::take(&mut *state.damaged());
+    let damaged = std::mem::take(&mut *state.damaged.lock());
     for bucket in damaged {
         buckets.entry(bucket).or_default().has_damaged_copy = true;
     }

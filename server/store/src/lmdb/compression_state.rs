@@ -5,10 +5,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     num::NonZeroU32,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 use zstd::zstd_safe::DDict;
 
@@ -47,12 +48,12 @@ pub(crate) struct CompressionState {
     /// The buckets to compress. Shared with the compacted copies that replace the file.
     selection: OnceLock<Arc<Mutex<Selection>>>,
     /// The buckets that have had compressed records in the file.
-    stored: Mutex<Buckets>,
+    pub(super) stored: Mutex<Buckets>,
     /// The buckets that a compacted copy keeps compressed even if they are not selected.
     pub(super) kept: OnceLock<Buckets>,
     /// The buckets whose dictionary the next transaction copies, because a scrub found it damaged.
-    damaged: Mutex<BTreeSet<String>>,
-    trainer: Mutex<Trainer>,
+    pub(crate) damaged: Mutex<BTreeSet<String>>,
+    pub(super) trainer: Mutex<Trainer>,
 }
 
 /// The buckets whose records are compressed when they are written.
@@ -87,7 +88,7 @@ pub(super) struct DictionaryCache(RwLock<BTreeMap<(NonZeroU32, u64), Option<Dict
 
 impl CompressionState {
     pub(crate) fn selection(&self) -> MutexGuard<'_, Selection> {
-        self.shared_selection().lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared_selection().lock()
     }
 
     pub(super) fn selected(&self) -> Buckets {
@@ -102,23 +103,11 @@ impl CompressionState {
 
     /// Keeps a copy from decompressing any bucket of `original`.
     pub(crate) fn keep_compressed(&self, original: &Self) {
-        self.kept.get_or_init(|| Arc::clone(&original.stored()));
-    }
-
-    pub(crate) fn damaged(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.damaged.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn stored(&self) -> MutexGuard<'_, Buckets> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn trainer(&self) -> MutexGuard<'_, Trainer> {
-        self.trainer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.get_or_init(|| Arc::clone(&original.stored.lock()));
     }
 
     fn shared_selection(&self) -> &Arc<Mutex<Selection>> {
-        let initial = || Selection { is_allowed: false, requested: None, initial: Arc::clone(&self.stored()) };
+        let initial = || Selection { is_allowed: false, requested: None, initial: Arc::clone(&self.stored.lock()) };
         self.selection.get_or_init(|| Arc::new(Mutex::new(initial())))
     }
 }
@@ -195,13 +184,13 @@ impl DictionaryCache {
         load: impl FnOnce() -> Option<DDict<'static>>,
     ) -> Option<Dictionary> {
         let key = (id, xxh3_64(bucket.as_bytes()));
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        let known = self.0.read().get(&key).cloned();
         if let Some(dictionary) = known.filter(|dictionary| dictionary.is_some() || caches_loss) {
             return dictionary;
         }
         let dictionary = load().map(Arc::new);
         if dictionary.is_some() || caches_loss {
-            let mut cached = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            let mut cached = self.0.write();
             // Not the oldest, which a reader that cycles through the buckets needs next.
             if cached.len() >= CACHED_DICTIONARIES_MAX {
                 cached.pop_last();
@@ -212,7 +201,7 @@ impl DictionaryCache {
     }
 
     pub(super) fn clear(&self) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.write().clear();
     }
 }
 

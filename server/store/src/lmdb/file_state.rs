@@ -4,10 +4,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
+
+use parking_lot::{Mutex, RwLock};
 
 use super::compression_state::{CompressionState, DictionaryCache};
 use crate::{error::PageError, format::key::Key};
@@ -107,12 +109,12 @@ impl FileState {
 
     /// Starts or stops tracking which entries change.
     pub(crate) fn track_changes(&self, is_on: bool) {
-        *self.changed() = is_on.then(ChangedKeys::new);
+        *self.changed.lock() = is_on.then(ChangedKeys::new);
     }
 
     /// To be called after each commit, so that a snapshot that follows [`FileState::take_changes`] has the changes.
     pub(crate) fn note_changes(&self, keys: impl Iterator<Item = (&'static str, Key)>) {
-        let mut changed = self.changed();
+        let mut changed = self.changed.lock();
         if let Some(known) = &mut *changed {
             known.extend(keys);
         }
@@ -121,11 +123,7 @@ impl FileState {
 
     /// What has changed since the last call; `None` if that was too much to remember.
     pub(crate) fn take_changes(&self) -> Option<ChangedKeys> {
-        self.changed().as_mut().map(std::mem::take)
-    }
-
-    fn changed(&self) -> MutexGuard<'_, Option<ChangedKeys>> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changed.lock().as_mut().map(std::mem::take)
     }
 }
 

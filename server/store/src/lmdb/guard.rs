@@ -3,10 +3,7 @@
 //! rebalance them, and LMDB's own structures (the headers, the table of tables and the usable part of the free list),
 //! which must be as the last commit left them.
 
-use std::{
-    ops::ControlFlow,
-    sync::{PoisonError, atomic::Ordering},
-};
+use std::{ops::ControlFlow, sync::atomic::Ordering};
 
 use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -56,7 +53,7 @@ pub(crate) fn check_before_write<'t, 'c, T: Journalled>(
         return Err(damage.clone().into());
     }
     let (pages, mut checked) = (Pages::mapped(tables)?, CheckedPages::default());
-    let mut seal = state.seal.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seal = state.seal.lock();
     let seal = match &mut *seal {
         Some(seal) if seal.transaction == pages.transaction() => seal,
         outdated => outdated.insert(read_seal(&pages)?),
@@ -108,7 +105,7 @@ impl CheckedWrite<'_> {
     /// Remembers LMDB's own data after the commit. If they can't be read, the next check fails as well.
     pub(crate) fn committed<T: Journalled>(self, tables: &T) {
         note_commit(tables);
-        let mut seal = tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seal = tables.mapping().state.seal.lock();
         *seal = seal.take().and_then(|Seal { mut free, .. }| {
             let after = Pages::mapped(tables).ok()?;
             free.update(&self.before, &after, self.boundary).ok()?;
@@ -121,7 +118,7 @@ impl CheckedWrite<'_> {
 pub(crate) fn seal<T: Journalled>(tables: &T) {
     note_commit(tables);
     let sealed = Pages::mapped(tables).ok().and_then(|pages| read_seal(&pages).ok());
-    *tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner) = sealed;
+    *tables.mapping().state.seal.lock() = sealed;
 }
 
 /// Whether the file has gone back to an earlier transaction, because an older copy was written over it.

@@ -11,13 +11,7 @@
 //!
 //! The format is LMDB data format 1 on 64-bit machines, in native byte order, which [`super::header`] has checked.
 
-use std::{
-    fs::File,
-    io,
-    ops::ControlFlow,
-    os::unix::fs::FileExt,
-    sync::{Arc, PoisonError},
-};
+use std::{fs::File, io, ops::ControlFlow, os::unix::fs::FileExt, sync::Arc};
 
 use heed::{Env, RoTxn, WithoutTls};
 
@@ -177,13 +171,13 @@ fn last_commit<'t, T: Journalled>(
     begin: impl Fn() -> heed::Result<RoTxn<'t, WithoutTls>>,
 ) -> heed::Result<Commit<'t>> {
     let (mapping, transaction) = (tables.mapping(), begin()?);
-    let known = mapping.state.roots.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let known = mapping.state.roots.read().clone();
     if let Some(roots) = known.filter(|roots| roots.transaction == transaction.id() as u64) {
         return Ok((roots, transaction));
     }
     drop(transaction);
     let (roots, transaction) = read_last_commit(tables.file(), mapping.page_bytes, begin)?;
-    let mut known = mapping.state.roots.write().unwrap_or_else(PoisonError::into_inner);
+    let mut known = mapping.state.roots.write();
     if known.as_ref().is_none_or(|known| known.transaction < roots.transaction) {
         *known = Some(Arc::clone(&roots));
     }

@@ -101,7 +101,7 @@ pub(crate) fn audit_dictionaries(shard: &Shard) -> bool {
             %bucket,
             "a compression dictionary is damaged; check the disk, and run `quorate node compact` if this recurs"
         );
-        tables.mapping.state.compression.damaged().insert(bucket.clone());
+        tables.mapping.state.compression.damaged.lock().insert(bucket.clone());
     }
     damaged.is_empty()
 }
@@ -110,7 +110,7 @@ pub(crate) fn verify_shard(shard: &Shard) -> ScrubReport {
     let mut report = ScrubReport::default();
     audit_dictionaries(shard);
     report.errors.extend(audit(shard));
-    let partitions: BTreeMap<(u8, u32), ()> = shard.views().keys().map(|partition| (*partition, ())).collect();
+    let partitions: BTreeMap<(u8, u32), ()> = shard.views.read().keys().map(|partition| (*partition, ())).collect();
     for (bits, prefix) in partitions.into_keys() {
         match shard.tables.stored_pages() {
             Ok(pages) => report.add(verify_partition(&pages, prefix, bits)),

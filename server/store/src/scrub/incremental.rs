@@ -45,7 +45,7 @@ impl Shard {
     /// to the full scrub.
     pub(crate) fn is_empty(&self, prefix: u32, bits: u8) -> bool {
         let partition = (bits, prefix);
-        let total = self.forest().total(partition);
+        let total = self.forest.read().total(partition);
         total.is_some_and(|total| total.count == 0 && total.sum == 0)
             && read_row(&self.tables, partition).is_ok_and(|row| row.records == 0)
             && list_all(&self.tables, &TreePath::of_partition(prefix, bits), 1)
@@ -73,7 +73,7 @@ impl Shard {
 
     /// The widest range of several small leaves that begins with this one, and its sum.
     fn merged_leaves(&self, first: TreePath, partition: (u8, u32)) -> Option<(TreePath, TreeSum)> {
-        let forest = self.forest();
+        let forest = self.forest.read();
         let (mut merged, mut total, mut next) = (None, TreeSum::default(), Some(first.prefix));
         let wider = (partition.0..first.bits).rev().map(|bits| TreePath::around(&first.first_key(), bits));
         for range in wider.take(FANOUT.ilog2() as usize).take_while(|range| range.prefix == first.prefix) {
@@ -126,15 +126,15 @@ impl Shard {
     /// Whether a tree contradicts the partition's row.
     pub(crate) fn contradicts_row(&self, partition: (u8, u32)) -> Result<bool, String> {
         for _ in 0..ATTEMPTS_MAX {
-            let before = self.forest().total(partition);
+            let before = self.forest.read().total(partition);
             let row = match read_row(&self.tables, partition) {
                 Ok(row) => row,
                 // A split removes the row, and then the tree.
-                Err(_) if !self.wait_published() || self.forest().total(partition).is_none() => return Ok(false),
+                Err(_) if !self.wait_published() || self.forest.read().total(partition).is_none() => return Ok(false),
                 Err(what) => return Err(self.damaged(what)),
             };
             let Some(total) = before.filter(|total| total.count != row.records) else { return Ok(false) };
-            if self.wait_published() && before == self.forest().total(partition) {
+            if self.wait_published() && before == self.forest.read().total(partition) {
                 self.lost(partition, format!("counted {} records, but the metadata has {}", total.count, row.records));
                 return Ok(true);
             }
@@ -148,7 +148,7 @@ impl Shard {
 
     /// The tree's sum of a range, unless the range was divided or waits to be counted.
     fn expected(&self, range: &TreePath, partition: (u8, u32)) -> Option<TreeSum> {
-        let forest = self.forest();
+        let forest = self.forest.read();
         let (leaf, sum) = forest.leaf(partition, range.prefix)?;
         (leaf == *range && forest.is_counted(&(partition, leaf))).then_some(sum)
     }

@@ -8,14 +8,12 @@ use std::{
     fs::File,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use dynamo::{ident::StoreKey, tick::Tick};
+use parking_lot::Mutex;
 
 use crate::{
     disk::filesystem,
@@ -77,22 +75,22 @@ impl ScrubProgress {
 
     /// The time since the last pass ended, or since the first one began.
     pub fn age(&self) -> Duration {
-        Duration::from_millis(self.state().age.map_or(0, |age| age.elapsed_ms(tick(), wall_ms())))
+        Duration::from_millis(self.state.lock().age.map_or(0, |age| age.elapsed_ms(tick(), wall_ms())))
     }
 
     /// Whether any pass has ended.
     pub fn has_completed(&self) -> bool {
-        self.state().has_completed
+        self.state.lock().has_completed
     }
 
     /// Whether the current pass was requested, rather than scheduled.
     pub fn is_requested(&self) -> bool {
-        self.state().is_requested
+        self.state.lock().is_requested
     }
 
     /// The key after which the current pass continues; `None` until it has met a record.
     pub fn cursor(&self) -> Option<StoreKey> {
-        self.state().cursor
+        self.state.lock().cursor
     }
 
     /// Starts the age if this is the first pass, and creates the file while the disk has space for it.
@@ -126,7 +124,7 @@ impl ScrubProgress {
 
     fn update(&self, change: impl FnOnce(&mut State)) {
         let bytes = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             change(&mut state);
             state.age.get_or_insert(Age { since_wall_ms: wall_ms(), earlier_uptime_ms: None, since_tick: tick() });
             state.encode()
@@ -139,10 +137,6 @@ impl ScrubProgress {
         {
             tracing::warn!(%error, "could not save the scrub's cursor; after a restart, the scrub will repeat work");
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -110,7 +110,7 @@ fn copy(shard: &Shard, folder: &Path, journal_end: Position) -> Result<(), Box<d
     // The copy includes the overlay. Replaying it would restore fragments of the indexes and logs that were left out.
     commit_log::store_part(&new, std::iter::empty(), Some(journal_end))?;
     let copied = Pages::of(&new.env, &new.file)?;
-    let is_exact = shard.views().keys().all(|(bits, prefix)| {
+    let is_exact = shard.views.read().keys().all(|(bits, prefix)| {
         let report = verify_partition(&copied, *prefix, *bits);
         report.is_sound() && report.partitions_inexact == 0
     });
@@ -120,7 +120,7 @@ fn copy(shard: &Shard, folder: &Path, journal_end: Position) -> Result<(), Box<d
 /// Whether a source has the records that the rows of all partitions count together. That takes no copy.
 fn is_complete(shard: &Shard, pages: &Pages<'_>, source: Source) -> bool {
     let add = |(count, sum): (u64, u128), (more, digests): (u64, u128)| (count + more, sum.wrapping_add(digests));
-    let expected = shard.views().values().map(|row| (row.records, row.sum)).fold((0, 0), add);
+    let expected = shard.views.read().values().map(|row| (row.records, row.sum)).fold((0, 0), add);
     let mut found = (0, 0);
     let read = records(shard, pages, source, &mut |_, digest, _| found = add(found, (1, digest)));
     read.is_ok() && found == expected

@@ -53,7 +53,7 @@ impl Writer {
     /// Writes nothing if no row has to change, so that a store on a full disk still opens.
     fn commit_adoption(&mut self, wanted: &RequiredRows) -> Result<(), AbortReason> {
         let shard = Arc::clone(&self.shard);
-        let known: Vec<PartitionRow> = shard.views().values().copied().collect();
+        let known: Vec<PartitionRow> = shard.views.read().values().copied().collect();
         let committed = match wanted {
             RequiredRows::OfRing(adoption) => {
                 let due = adoption.due(&known);
@@ -121,7 +121,7 @@ impl Writer {
 
 /// Whether no row has to change.
 fn is_adopted(shard: &Shard, wanted: &RequiredRows) -> bool {
-    let known: Vec<PartitionRow> = shard.views().values().copied().collect();
+    let known: Vec<PartitionRow> = shard.views.read().values().copied().collect();
     match wanted {
         RequiredRows::OfRing(adoption) => adoption.due(&known).is_empty(),
         RequiredRows::OfViews(views) => views.iter().all(|view| is_held(&known, view)),

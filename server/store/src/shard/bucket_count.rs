@@ -37,7 +37,7 @@ const SUMS_AT_ONCE: usize = 2_048;
 impl Writer {
     /// Checks whether the stored bucket sizes are up to date. Must be called before the first write.
     pub(super) fn find_bucket_sizes(&mut self) {
-        let has_records = self.shard.views().values().any(|row| row.records > 0);
+        let has_records = self.shard.views.read().values().any(|row| row.records > 0);
         let Ok((buckets, newest)) = self.shard.counted_buckets() else { return };
         let is_current = if buckets.is_empty() { !has_records } else { newest == self.shard.position() };
         // Quotas stay in force if only the sizes excluding tombstones need a recount.

@@ -2,12 +2,10 @@
 //! file until the next checkpoint, so listing from the start of the partition would skip over all of them again at
 //! every step.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use dynamo::{ident::StoreKey, replica::RecordOutline};
+use parking_lot::Mutex;
 
 /// Maps the first key of each partition to the last key listed for deletion. The cursor is only advisory: a commit may
 /// have failed since, or the partition may have moved back.
@@ -23,19 +21,15 @@ impl DropCursors {
         most: usize,
         mut list: impl FnMut(&StoreKey) -> Result<Vec<RecordOutline>, E>,
     ) -> Result<Vec<RecordOutline>, E> {
-        let cursor = self.lock().remove(first);
+        let cursor = self.0.lock().remove(first);
         let listed = match cursor.map(|cursor| list(&cursor)).transpose()? {
             Some(listed) if listed.len() == most => listed,
             Some(_) | None => list(first)?,
         };
         if let Some(last) = listed.last().filter(|_| listed.len() == most) {
-            self.lock().insert(*first, last.store_key);
+            self.0.lock().insert(*first, last.store_key);
         }
         Ok(listed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StoreKey, StoreKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -65,7 +59,7 @@ mod tests {
                 }
             }
         }
-        assert!(!is_live.values().any(|is_live| *is_live) && cursors.lock().is_empty());
+        assert!(!is_live.values().any(|is_live| *is_live) && cursors.0.lock().is_empty());
         passed
     }
 

@@ -96,7 +96,7 @@ impl ExpiryUpkeep {
 
     fn try_step(&mut self, writer: &mut Writer) -> Result<Option<Step>, AbortReason> {
         let shard = &*writer.shard;
-        let usage = shard.gauges.space().usage;
+        let usage = shard.gauges.space.lock().usage;
         let entries_max = (usage.writes_max() / 2).clamp(DELETES_AT_ONCE, STEP_ENTRIES_MAX);
         let Some(mut edit) = shard.expiry.edit() else {
             return self.discard(writer, entries_max).map(|()| Some(Step::Cleanup));
@@ -107,7 +107,7 @@ impl ExpiryUpkeep {
             (self.merge_from, self.merge_before) = (Some(first_of(Kind::ALL[0])), requested);
         }
         let (mut step, mut stores_progress) = (Step::Cleanup, false);
-        if !shard.expiry.corrections().is_empty() {
+        if !shard.expiry.corrections.lock().is_empty() {
             shard.apply_corrections(&mut edit, entries_max)?;
         } else if let Some(from) = self.merge_from {
             self.merge_from = shard.merge_slots(&mut edit, from, self.merge_before, entries_max)?;
@@ -188,7 +188,7 @@ impl Shard {
     fn apply_corrections(&self, edit: &mut ExpiryEdit, entries_max: usize) -> Result<(), ReadError> {
         let (view, began) = (self.tables.view()?, Instant::now());
         while edit.changes.len() < entries_max && began.elapsed() < STEP_TIME {
-            let Some(correction) = self.expiry.corrections().pop() else { break };
+            let Some(correction) = self.expiry.corrections.lock().pop() else { break };
             let record = view.get(RECORDS, &correction.store_key().0)?;
             edit.correct(&correction, record.as_deref().unwrap_or_default());
         }

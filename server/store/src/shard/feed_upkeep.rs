@@ -43,7 +43,7 @@ impl Writer {
         if !has_format || !logs.is_outdated.swap(false, Ordering::AcqRel) || !self.shard.health.is_sound() {
             return;
         }
-        let (wanted, heads, mut edit) = (logs.retentions_ms().clone(), logs.heads(), LogEdit::default());
+        let (wanted, heads, mut edit) = (logs.retentions_ms.lock().clone(), logs.heads.read(), LogEdit::default());
         for name in heads.keys().map(Vec::as_slice).chain(wanted.keys().map(String::as_bytes)) {
             let retention_ms = wanted.get(&*String::from_utf8_lossy(name)).copied().unwrap_or(0);
             let head = heads.get(name).copied().unwrap_or_default();
@@ -61,10 +61,10 @@ impl Writer {
 
     /// Deletes a batch of old log blocks, if a trim is due. Returns whether there may be more to delete.
     pub(super) fn trim_feeds(&mut self) -> bool {
-        if self.shard.feed_logs.heads().is_empty() {
+        if self.shard.feed_logs.heads.read().is_empty() {
             return false;
         }
-        let usage = self.shard.gauges.space().usage;
+        let usage = self.shard.gauges.space.lock().usage;
         let bytes_max = budget(usage.capacity_bytes, usage.used_percent());
         let is_due = self.feed.trimmed_at.elapsed() >= TRIM_INTERVAL || self.feed.appended_bytes > bytes_max / 8;
         // The capacity is 0 until it has been measured.
@@ -88,17 +88,17 @@ impl Writer {
     /// so the shard's position is beyond the entries of any earlier log of this name.
     fn new_log(&self, name: &[u8]) -> Head {
         let (shard, index) = (&self.shard, self.shard.position());
-        let is_unused = index == 0 && shard.views().values().all(|row| row.records == 0);
+        let is_unused = index == 0 && shard.views.read().values().all(|row| row.records == 0);
         if is_unused || name != ALL_BUCKETS.as_bytes() && shard.never_had(name) {
             return Head::default();
         }
         let start = Position { index: index + 1, run: run_of(name, self.feed.run) };
-        let epoch = shard.views().values().map(|row| row.view.hi).max().unwrap_or(0);
+        let epoch = shard.views.read().values().map(|row| row.view.hi).max().unwrap_or(0);
         Head { bounds: Bounds { trimmed: start, last: start }, trimmed_epoch: epoch, epoch, ..Head::default() }
     }
 
     fn plan_trim(&self, usage: &SpaceUsage, changes_max: usize) -> Result<LogEdit, ReadError> {
-        let (view, heads) = (self.shard.tables.view()?, self.shard.feed_logs.heads());
+        let (view, heads) = (self.shard.tables.view()?, self.shard.feed_logs.heads.read());
         let now_ms = wall_clock::trusted_ms().unwrap_or(0);
         let sizes = heads.iter().map(|(name, head)| (name.as_slice(), head.bytes)).collect();
         let (shares, mut edit) = (shares(sizes, usage.capacity_bytes, usage.used_percent()), LogEdit::default());

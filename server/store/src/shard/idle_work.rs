@@ -41,7 +41,7 @@ const RANGE_KEYS_MAX: usize = 1 << 20;
 impl Shard {
     /// Counts the records of the next range that needs it. Returns whether there was one.
     fn count_next(&self) -> bool {
-        let Some(range) = self.forest().uncounted() else { return false };
+        let Some(range) = self.forest.read().uncounted() else { return false };
         if let Err(what) = self.count(&range) {
             let ((bits, prefix), path) = range;
             self.damaged(format!("partition {prefix:#x}/{bits}, keys from {:#x}/{}: {what}", path.prefix, path.bits));
@@ -52,7 +52,7 @@ impl Shard {
     fn count(&self, range: &TreeRange) -> Result<(), String> {
         let listing = list_all(&self.tables, &range.1, RANGE_KEYS_MAX);
         let keys = listing.as_ref().map_or(&[][..], |listing| &listing.keys);
-        let counted = self.forest_mut().recount(range, keys);
+        let counted = self.forest.write().recount(range, keys);
         let listing = listing?;
         if listing.is_misplaced {
             return Err("a record is stored under the wrong key".to_owned());
@@ -141,7 +141,7 @@ impl Writer {
     pub(super) fn close(&mut self) {
         while self.shard.count_next() {}
         while self.shard.health.is_sound() {
-            let is_last = self.shard.forest().stale() <= NODES_AT_ONCE;
+            let is_last = self.shard.forest.read().stale() <= NODES_AT_ONCE;
             let closed = self.commit_closing(is_last).and_then(|()| match is_last {
                 true => self.log.close(&self.space),
                 false => Ok(()),
@@ -176,15 +176,15 @@ impl Writer {
     fn commit_closing(&mut self, is_last: bool) -> Result<(), AbortReason> {
         let shard = Arc::clone(&self.shard);
         let position = shard.position();
-        if is_last && shard.forest().stale() == 0 && self.closed_position()? == Some(position) {
+        if is_last && shard.forest.read().stale() == 0 && self.closed_position()? == Some(position) {
             return Ok(());
         }
-        let writes = shard.forest().stale().min(NODES_AT_ONCE) as u64;
+        let writes = shard.forest.read().stale().min(NODES_AT_ONCE) as u64;
         let need = SpaceNeeded { writes, bytes: writes * NODE_BYTES as u64, is_delete: true, only_frees: false };
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         self.log.prepare(&mut self.space, &usage, &need)?;
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
-        rows.store_nodes(&shard.forest(), NODES_AT_ONCE)?;
+        rows.store_nodes(&shard.forest.read(), NODES_AT_ONCE)?;
         if is_last {
             rows.put_closed(position);
         }

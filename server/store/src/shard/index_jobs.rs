@@ -48,7 +48,7 @@ struct Step<'s> {
 
 impl Shard {
     pub(crate) fn request(&self, job: Job) {
-        let mut jobs = self.indexes.jobs();
+        let mut jobs = self.indexes.jobs.lock();
         let is_enabled = self.indexes.is_enabled.load(Ordering::Acquire);
         let has_room = jobs.len() < JOBS_MAX || job.purpose == Purpose::Scrub;
         if is_enabled && has_room && !jobs.iter().any(|other| other.excludes(&job)) {
@@ -59,7 +59,7 @@ impl Shard {
 
     /// See `Store::continue_index_scrub`.
     pub(crate) fn continue_index_scrub(&self, budget: Duration) -> bool {
-        let jobs = self.indexes.jobs();
+        let jobs = self.indexes.jobs.lock();
         let has_work = self.indexes.is_damaged.load(Ordering::Relaxed)
             || jobs.iter().any(|job| matches!(job.purpose, Purpose::Scrub | Purpose::Reset));
         // The writer of a damaged or failed shard runs no jobs.
@@ -86,12 +86,12 @@ impl Shard {
     /// Makes a step of the next job, and returns whether there was one. `commit` returns whether it succeeded.
     pub(crate) fn step_indexes(&self, commit: impl FnOnce(Result<Changeset, ReadError>) -> bool) -> bool {
         #[cfg(test)]
-        let mut steps_left = self.indexes.steps_left.lock().unwrap();
+        let mut steps_left = self.indexes.steps_left.lock();
         #[cfg(test)]
         if *steps_left == Some(0) {
             return false;
         }
-        let mut jobs = self.indexes.jobs();
+        let mut jobs = self.indexes.jobs.lock();
         if self.indexes.is_damaged.swap(false, Ordering::Relaxed)
             && jobs.front().is_none_or(|job| job.purpose != Purpose::Reset)
         {
@@ -113,7 +113,7 @@ impl Shard {
             step.run(&mut job).map(|()| step.changes)
         });
         let goes_on = commit(changes) && (job.phase != Phase::Done || job.purpose == Purpose::Scrub);
-        let mut jobs = self.indexes.jobs();
+        let mut jobs = self.indexes.jobs.lock();
         if job.purpose == Purpose::Scrub {
             let took_us = began.elapsed().as_micros() as u64 + 1;
             budget_us.store(budget_us.load(Ordering::Relaxed).saturating_sub(took_us), Ordering::Relaxed);
@@ -193,7 +193,7 @@ impl Step<'_> {
             (job.purpose, job.phase) = (Purpose::Review, Phase::Done);
             return Ok(());
         };
-        let mut jobs = self.shard.indexes.jobs();
+        let mut jobs = self.shard.indexes.jobs.lock();
         let is_busy = jobs.iter().skip(1).any(|other| other.scope == scope);
         (job.scope, job.phase) = (scope, if is_busy { Phase::Done } else { Phase::Start });
         jobs[0] = job.clone();

@@ -4,7 +4,7 @@
 use std::{
     ops::ControlFlow,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
@@ -16,6 +16,7 @@ use dynamo::{
     merkle::{Change, MerkleTree},
     replica::{PartitionRow, WriteOperation},
 };
+use parking_lot::{Mutex, RwLock};
 
 use super::{drop_cursors::DropCursors, view_feed::ViewFeeds};
 use crate::{
@@ -69,12 +70,12 @@ pub(crate) struct Shard {
     /// The committed partition metadata. Record counts and transfer progress are not kept up to date here. Readers
     /// check a partition's view (its active owner sets) after they have fetched their data, so it must not lag behind
     /// acknowledged writes: the writer updates it between a commit and its acknowledgement.
-    views: RwLock<PartitionRows>,
+    pub(crate) views: RwLock<PartitionRows>,
     /// Receive the views that change.
     feeds: Arc<ViewFeeds>,
     pub(crate) recent: Arc<RecentWrites>,
-    /// As of the last commit that was acknowledged, or a later one.
-    forest: RwLock<Forest>,
+    /// As of the last commit that was acknowledged, or a later one. Only the writer changes it.
+    pub(crate) forest: RwLock<Forest>,
     /// The forest's position, readable without its lock.
     position: AtomicU64,
     /// Odd from the beginning of a commit until it is published.
@@ -112,16 +113,12 @@ pub(crate) struct Gauges {
     pub(crate) writes: AtomicU64,
     pub(crate) commit_us: AtomicU64,
     pub(crate) commit_latency: CommitLatency,
-    space: Mutex<SpaceGauge>,
+    pub(crate) space: Mutex<SpaceGauge>,
 }
 
 impl Gauges {
-    pub(crate) fn space(&self) -> MutexGuard<'_, SpaceGauge> {
-        self.space.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn pressure(&self) -> Pressure {
-        self.space().usage.pressure()
+        self.space.lock().usage.pressure()
     }
 }
 
@@ -198,23 +195,9 @@ impl Shard {
         })
     }
 
-    pub(crate) fn forest(&self) -> RwLockReadGuard<'_, Forest> {
-        self.forest.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The hash trees, for the writer alone.
-    pub(crate) fn forest_mut(&self) -> RwLockWriteGuard<'_, Forest> {
-        self.forest.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of the last change of a record.
     pub(crate) fn position(&self) -> u64 {
         self.position.load(Ordering::Acquire)
-    }
-
-    /// The rows, for comparing views.
-    pub(crate) fn views(&self) -> RwLockReadGuard<'_, PartitionRows> {
-        self.views.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// To be held from before a commit until it is published.
@@ -244,12 +227,12 @@ impl Shard {
     pub(crate) fn publish(&self, committed: &CommitEffects) {
         self.rankings.update(&committed.records);
         let is_news = !committed.dropped.is_empty() || {
-            let known = self.views();
+            let known = self.views.read();
             let differs =
                 |row: &PartitionRow| known.get(&partition_id(&row.view)).is_none_or(|known| known.is_news(row));
             committed.rows.iter().any(differs)
         };
-        let mut forest = self.forest_mut();
+        let mut forest = self.forest.write();
         forest.stored(&committed.checkpoint);
         if is_news {
             committed.dropped.iter().for_each(|partition| forest.remove_tree(*partition));
@@ -260,7 +243,7 @@ impl Shard {
         self.position.store(forest.position(), Ordering::Release);
         drop(forest);
         if is_news {
-            let mut known = self.views.write().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.views.write();
             let differs =
                 |row: &&PartitionRow| known.get(&partition_id(&row.view)).is_none_or(|known| known.view != row.view);
             let changed: Vec<View> = committed.rows.iter().filter(differs).map(|row| row.view).collect();

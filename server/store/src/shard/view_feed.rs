@@ -5,10 +5,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use dynamo::layout::View;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::format::partitioning::partition_id;
@@ -28,23 +29,19 @@ impl ViewFeed {
 
     /// Moves the newest view of each partition to the end of `into`.
     pub fn drain(&self, into: &mut Vec<View>) {
-        let arrived = std::mem::take(&mut *self.lock());
+        let arrived = std::mem::take(&mut *self.arrived.lock());
         into.extend(arrived.into_values());
     }
 
     /// Adds views and wakes the listener once. The view of a partition only advances, so the order of calls does not
     /// matter.
     pub(crate) fn publish(&self, views: impl IntoIterator<Item = View>) {
-        let mut arrived = self.lock();
+        let mut arrived = self.arrived.lock();
         for view in views {
             arrived.entry(partition_id(&view)).and_modify(|known| *known = known.join(&view)).or_insert(view);
         }
         drop(arrived);
         self.wake.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u8, u32), View>> {
-        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -56,7 +53,7 @@ impl ViewFeeds {
     /// A feed that receives all changes from now on.
     pub(crate) fn open(&self) -> Arc<ViewFeed> {
         let feed = Arc::new(ViewFeed::default());
-        self.lock().push(Arc::downgrade(&feed));
+        self.0.lock().push(Arc::downgrade(&feed));
         feed
     }
 
@@ -65,14 +62,10 @@ impl ViewFeeds {
         if views.is_empty() {
             return;
         }
-        self.lock().retain(|feed| {
+        self.0.lock().retain(|feed| {
             let Some(feed) = feed.upgrade() else { return false };
             feed.publish(views.iter().copied());
             true
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<ViewFeed>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

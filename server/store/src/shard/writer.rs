@@ -103,7 +103,7 @@ impl Writer {
         let refused = if replies.has_shown() { error::full_after_sending() } else { error::full() };
         if !others.is_empty() {
             let is_oversized = self.group_bytes > GROUP_BYTES_MIN && self.log.fits_small_write(&mut self.space);
-            let mut gauge = self.shard.gauges.space();
+            let mut gauge = self.shard.gauges.space.lock();
             gauge.refused(Instant::now());
             if is_oversized {
                 gauge.stored();
@@ -166,7 +166,7 @@ impl Writer {
         let records: u64 = admitted.iter().map(|(_, operation)| writes_of(operation)).sum();
         self.group_bytes = admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum();
         // A record can be in two logs. Each grows in one place, and has a head.
-        let logs = (shard.feed_logs.heads().len() as u64).min(records + 1);
+        let logs = (shard.feed_logs.heads.read().len() as u64).min(records + 1);
         let mut need = SpaceNeeded {
             writes: records * self.entries_per_write() as u64 + 2 * logs,
             bytes: self.group_bytes + checkpoint_bytes(admitted.len(), pressure),
@@ -193,8 +193,8 @@ impl Writer {
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
         rows.update_indexes().map_err(aborted_by_rows)?;
-        rows.append_changes(&shard.forest(), nodes_max(pressure))?;
-        let (recounted, position) = (rows.take_recounted(), rows.position_after(&shard.forest()));
+        rows.append_changes(&shard.forest.read(), nodes_max(pressure))?;
+        let (recounted, position) = (rows.take_recounted(), rows.position_after(&shard.forest.read()));
         rows.put_bucket_sizes(position)?;
         let logged = rows.take_logged(self.feed.run);
         let expiry = rows.expiry.take();
@@ -223,7 +223,7 @@ impl Writer {
         shard.publish(&committed);
         drop(committing);
         if !is_delete {
-            shard.gauges.space().stored();
+            shard.gauges.space.lock().stored();
         }
         shard.gauges.writes.fetch_add(admitted.len() as u64, Ordering::Relaxed);
         let mut written = Vec::with_capacity(admitted.len());
@@ -238,7 +238,7 @@ impl Writer {
     }
 
     pub(super) fn gauge(&self, usage: &SpaceUsage) {
-        self.shard.gauges.space().usage = *usage;
+        self.shard.gauges.space.lock().usage = *usage;
     }
 
     /// Takes note of what a commit has changed, if the sums are not stored yet.

@@ -126,7 +126,7 @@ impl Writer {
     fn run(mut self) {
         let (mut writes_max, mut shared_writes, mut usual_flush_us) = (GROUP_WRITES_MAX, GROUP_WRITES_MIN, 1_000_u64);
         let shard = Arc::clone(&self.shard);
-        self.note_inexact(shard.views().values());
+        self.note_inexact(shard.views.read().values());
         self.find_bucket_sizes();
         let (mut expiry, mut timeout) = (ExpiryUpkeep::new(), Duration::ZERO);
         let mut refusals = RefusalLog::default();
@@ -213,7 +213,7 @@ impl Writer {
 
 impl RefusalLog {
     fn update(&mut self, shard: &Shard, now: Instant) {
-        let gauge = *shard.gauges.space();
+        let gauge = *shard.gauges.space.lock();
         if gauge.is_refusing(now) == self.is_refusing
             || self.logged_at.is_some_and(|at| now < at + REFUSAL_LOG_INTERVAL)
         {

@@ -520,7 +520,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             }
         }
         // Under heavy load there would be no moment between two checkpoints for a pause.
-        let is_waiting = self.is_waiting() || self.tables.pause().is_some();
+        let is_waiting = self.is_waiting() || self.tables.pause.lock().is_some();
         #[cfg(test)]
         let is_waiting = is_waiting || self.is_manual;
         if !is_waiting && self.overlay_max.is_due(self.active, self.is_urgent(), Instant::now()) {
@@ -535,7 +535,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
 
     /// Begins a checkpoint early if it would write at most `entries` entries. Returns whether none is left waiting.
     pub(crate) fn checkpoint_if_below(&mut self, entries: u64, space: &Space) -> bool {
-        let is_free = self.running.is_none() && !self.is_waiting() && self.tables.pause().is_none();
+        let is_free = self.running.is_none() && !self.is_waiting() && self.tables.pause.lock().is_none();
         if is_free && (1..=entries).contains(&self.active.entries) {
             self.begin_checkpoint(Some(space.provision()));
         }
@@ -544,7 +544,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
 
     /// To be called after [`CommitLog::turn`]: waits while a compaction replaces the tables, if one is ready for that.
     pub(crate) fn pause_if_requested(&self, space: &mut Space) {
-        let Some(pause) = self.tables.pause().take_if(|_| self.running.is_none()) else { return };
+        let Some(pause) = self.tables.pause.lock().take_if(|_| self.running.is_none()) else { return };
         if pause.paused.send(()).is_ok() {
             let _ = pause.resume.recv();
             space.follow(self.tables.current().file());
@@ -561,7 +561,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
     pub(crate) fn store_all(&mut self, space: &Space) -> Result<(), AbortReason> {
         self.empty_overlays().map_err(|error| self.aborted(error, space))?;
         let tables = self.tables.current();
-        if tables.mapping().state.compression.damaged().is_empty() {
+        if tables.mapping().state.compression.damaged.lock().is_empty() {
             return Ok(());
         }
         // Any transaction replaces the damaged copies of dictionaries.

@@ -278,7 +278,7 @@ impl<'c, C: Compactable> Compaction<'c, C> {
             }
         }
         let ((paused, is_paused), (resume_on_drop, resume)) = (mpsc::channel(), mpsc::channel());
-        *self.owner.tables().pause() = Some(Pause { paused, resume });
+        *self.owner.tables().pause.lock() = Some(Pause { paused, resume });
         loop {
             self.owner.wake_writer();
             let has_paused = is_paused.recv_timeout(POLL_INTERVAL).is_ok();

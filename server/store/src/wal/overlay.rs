@@ -7,11 +7,12 @@
 
 use std::{
     ops::{Bound, ControlFlow},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use dynamo::ident::StoreKey;
+use parking_lot::RwLock;
 
 use super::record_cache::RecordCache;
 use crate::{
@@ -79,7 +80,7 @@ impl Overlays {
         if bug::is_on(Bug::CacheOutdated) {
             return cache.insert(*key, record.clone());
         }
-        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.read();
         let is_changed = |changes: &Changeset| changes.get(RECORDS, &key.0).is_some();
         if current.frozen.as_ref().is_some_and(|frozen| frozen.read(is_changed)) {
             return;
@@ -103,7 +104,7 @@ impl Overlays {
 
     /// Both overlays, taken in one step.
     pub(crate) fn layers(&self) -> Layers {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Reads what was changed since the last checkpoint began.
@@ -142,7 +143,7 @@ impl Overlays {
 
     /// Freezes the active overlay and begins a new one. There must be no frozen one.
     pub(crate) fn freeze(&self) -> Arc<Overlay> {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         debug_assert!(current.frozen.is_none());
         let frozen = std::mem::take(&mut current.active);
         current.frozen = Some(Arc::clone(&frozen));
@@ -151,7 +152,7 @@ impl Overlays {
 
     /// Removes the frozen overlay: the tables have what it holds.
     pub(crate) fn remove_frozen(&self) {
-        let removed = self.current.write().unwrap_or_else(PoisonError::into_inner).frozen.take();
+        let removed = self.current.write().frozen.take();
         // Freeing the memory takes a while, so it happens after the lock was given back.
         drop(removed);
     }
@@ -162,7 +163,7 @@ impl Overlays {
         let [mut all, newer] = [frozen.unwrap_or_default(), active].map(|overlay| overlay.read(Changeset::clone));
         all.extend(newer);
         let thawed = Layers { active: Arc::new(Overlay(RwLock::new(all))), frozen: None };
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = thawed;
+        *self.current.write() = thawed;
     }
 }
 
@@ -194,11 +195,11 @@ impl Layers {
 
 impl Overlay {
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
-        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.0.read())
     }
 
     fn write<R>(&self, write: impl FnOnce(&mut Changeset) -> R) -> R {
-        write(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+        write(&mut self.0.write())
     }
 }
 

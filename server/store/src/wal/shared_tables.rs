@@ -9,13 +9,14 @@ use std::{
     fmt::Display,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
 };
 
 use heed::{Env, MdbError, WithoutTls};
+use parking_lot::{Mutex, RwLock};
 
 use super::overlay::Overlays;
 use crate::lmdb::traits::Reopen;
@@ -26,7 +27,8 @@ use crate::lmdb::traits::Reopen;
 pub(crate) struct SharedTables<T> {
     tables: RwLock<Arc<T>>,
     reopened: OnceLock<Arc<T>>,
-    pause: Mutex<Option<Pause>>,
+    /// The request for a pause that the writer has not taken yet.
+    pub(crate) pause: Mutex<Option<Pause>>,
     pub(crate) overlays: Overlays,
     /// Whether a checkpoint (an overlay flush) has written only a part of its changes to the tables.
     is_partial: RwLock<bool>,
@@ -75,7 +77,7 @@ impl<T: Reopen> SharedTables<T> {
 
     /// The tables to write to. They are replaced only during a [`Pause`].
     pub(crate) fn current(&self) -> Arc<T> {
-        Arc::clone(&self.tables.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.tables.read())
     }
 
     /// The tables to read committed data from.
@@ -83,27 +85,22 @@ impl<T: Reopen> SharedTables<T> {
         self.reopened.get().map_or_else(|| self.current(), Arc::clone)
     }
 
-    /// The request for a pause that the writer has not taken yet.
-    pub(crate) fn pause(&self) -> MutexGuard<'_, Option<Pause>> {
-        self.pause.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Puts tables with the same content in place of the current ones. The writer must be paused.
     pub(super) fn replace(&self, tables: T) {
-        *self.tables.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tables);
+        *self.tables.write() = Arc::new(tables);
     }
 
     /// Changes the tables with several transactions. Meanwhile [`SharedTables::while_whole`] waits. `change` sets
     /// whether more have to follow.
     pub(crate) fn change_in_parts(&self, change: impl FnOnce(&mut bool) -> heed::Result<()>) -> heed::Result<()> {
-        change(&mut self.is_partial.write().unwrap_or_else(PoisonError::into_inner))?;
+        change(&mut self.is_partial.write())?;
         self.is_recovering.store(false, Ordering::Release);
         Ok(())
     }
 
     /// Marks the tables as partial until the next checkpoint, because a crash may have interrupted the last one.
     pub(super) fn begin_recovery(&self) {
-        *self.is_partial.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_partial.write() = true;
         self.is_recovering.store(true, Ordering::Release);
     }
 
@@ -114,7 +111,7 @@ impl<T: Reopen> SharedTables<T> {
     /// Begins to read the tables alone, without the overlays: they are as a checkpoint has left them. Fails while there
     /// is no space for the rest of one.
     pub(crate) fn while_whole<R>(&self, begin: impl FnOnce() -> heed::Result<R>) -> heed::Result<R> {
-        let is_partial = self.is_partial.read().unwrap_or_else(PoisonError::into_inner);
+        let is_partial = self.is_partial.read();
         if *is_partial {
             let message = "the last checkpoint could not be finished; free disk space, or see the log";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message).into());

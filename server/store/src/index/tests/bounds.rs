@@ -25,14 +25,14 @@ fn the_257th_job_is_ignored_until_it_is_requested_again_unless_it_is_a_scrub() {
     let node = node.prepare();
     let shard = node.store.shard(0);
     let ((paused, has_paused), (resumer, resume)) = (mpsc::channel(), mpsc::channel());
-    *shard.tables.pause() = Some(Pause { paused, resume });
+    *shard.tables.pause.lock() = Some(Pause { paused, resume });
     shard.queue.wake();
     has_paused.recv_timeout(TEST_TIMEOUT).unwrap();
     (1..=256).for_each(|bits| shard.request(Job::review(Scope::Group(bits))));
     assert_eq!(node.check_list(&page()), 300);
-    assert_eq!(shard.indexes.jobs().len(), 256);
+    assert_eq!(shard.indexes.jobs.lock().len(), 256);
     node.store.scrub_indexes();
-    assert_eq!(shard.indexes.jobs().len(), 257);
+    assert_eq!(shard.indexes.jobs.lock().len(), 257);
     drop(resumer);
     node.settle();
     assert_eq!(node.is_complete(&group()), None);

@@ -185,7 +185,7 @@ fn a_scrub_runs_only_within_its_budget_and_reports_its_end() {
     node.harm(&group().prefix(), 2, |key, _| key.clear());
     node.store.scrub_indexes();
     node.store.shard(0).request(Job::review(SMALL));
-    wait_until("another job overtakes the scrub", || node.store.shard(0).indexes.jobs().len() == 1);
+    wait_until("another job overtakes the scrub", || node.store.shard(0).indexes.jobs.lock().len() == 1);
     let mut budgets = 0;
     wait_until("the scrub ends", || {
         budgets += 1;

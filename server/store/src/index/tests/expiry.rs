@@ -32,7 +32,7 @@ impl Fixture {
         let shard = self.store.shard(0);
         wait_until("the index is built", || {
             shard.queue.wake();
-            shard.expiry.header().is_some_and(|it| it.covered == ALL_KEYS) && shard.expiry.corrections().is_empty()
+            shard.expiry.header().is_some_and(|it| it.covered == ALL_KEYS) && shard.expiry.corrections.lock().is_empty()
         });
         self.checkpoint();
         self
@@ -48,7 +48,7 @@ impl Fixture {
             found.extend(page.candidates.iter().map(|candidate| candidate.store_key));
             after = page.next;
             if after.is_none() {
-                return (found, mem::take(&mut *self.store.shard(0).expiry.reads.lock().unwrap()));
+                return (found, mem::take(&mut *self.store.shard(0).expiry.reads.lock()));
             }
         }
     }
@@ -74,7 +74,7 @@ impl Fixture {
         let usage = |store: &Store| {
             // The writer measures after it has answered the first.
             (0..2).for_each(|_| store.shard(0).queue.wait_for_checkpoint());
-            store.shard(0).gauges.space().usage
+            store.shard(0).gauges.space.lock().usage
         };
         for first in (0..32).step_by(8) {
             self.write(keys("default", first..first + 8).map(|key| self.mint(key, value(vec![0_u8; 512 << 10]), 0)));
@@ -348,7 +348,7 @@ fn a_later_sweep_repeats_the_corrections_that_a_full_queue_has_dropped() {
     node.checkpoint();
     (0..CORRECTIONS_MAX).for_each(|_| index.correct(location, None, b"an earlier record"));
     assert_eq!(node.sweep(Purpose::Remove), (vec![], 1));
-    assert_eq!(index.corrections().len(), CORRECTIONS_MAX);
+    assert_eq!(index.corrections.lock().len(), CORRECTIONS_MAX);
     node.store.shard(0).indexes.is_enabled.store(true, Ordering::Release);
     let node = node.built();
     assert_eq!(node.sweep(Purpose::Remove), (vec![], 1));

@@ -16,16 +16,16 @@ impl Fixture {
     /// Lets index jobs run `steps` more steps, and waits for those. `None` removes the limit.
     fn allow_steps(&self, steps: Option<usize>) {
         let shard = self.store.shard(0);
-        *shard.indexes.steps_left.lock().unwrap() = steps;
+        *shard.indexes.steps_left.lock() = steps;
         shard.queue.wake();
-        wait_until("the steps are made", || shard.indexes.steps_left.lock().unwrap().unwrap_or(0) == 0);
+        wait_until("the steps are made", || shard.indexes.steps_left.lock().unwrap_or(0) == 0);
     }
 
     /// Opens a copy of the files as a crash between two commits would leave them.
     pub(super) fn crashed(&self) -> Self {
         let (shard, directory) = (self.store.shard(0), tempfile::tempdir().unwrap());
         let ((paused, has_paused), (_resumer, resume)) = (mpsc::channel(), mpsc::channel());
-        *shard.tables.pause() = Some(Pause { paused, resume });
+        *shard.tables.pause.lock() = Some(Pause { paused, resume });
         wait_until("the writer pauses", || {
             shard.queue.wake();
             has_paused.try_recv().is_ok()

@@ -62,7 +62,7 @@ fn updates_match_a_full_read_after_any_transaction() {
             reader = reader.is_none().then(|| tables.env.read_txn().unwrap());
         }
         let expected = FreeList::read(&Pages::mapped(&tables).unwrap()).unwrap();
-        assert!(tables.mapping.state.seal.lock().unwrap().as_ref().unwrap().free == expected, "round {round}");
+        assert!(tables.mapping.state.seal.lock().as_ref().unwrap().free == expected, "round {round}");
     }
 }
 
