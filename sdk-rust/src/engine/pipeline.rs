@@ -45,7 +45,7 @@ impl Engine {
         let (mut bytes, mut readable) = (0, None);
         while let Some(entry) = self.next_in(now, queue)
             && matches!(entry.order, Order::Ordered)
-            && entry.submission.operation.consistency == consistency
+            && self.has_consistency(entry, consistency)
         {
             let ticket = queue.waiting[0];
             match &entry.submission.operation.action {
@@ -63,6 +63,17 @@ impl Engine {
             queue.pipeline.extend(queue.waiting.pop_front());
         }
         !queue.pipeline.is_empty()
+    }
+
+    /// Whether an operation has this consistency, even if only one of the two names the bucket's level.
+    fn has_consistency(&self, entry: &Entry, consistency: Consistency) -> bool {
+        let operation = &entry.submission.operation;
+        operation.consistency == consistency || {
+            let bucket = self.layout.bucket(str::from_utf8(&operation.address.bucket).unwrap_or_default());
+            let resolved = |it: Consistency| Consistency { level: it.level.or(Some(bucket.level)), ..it };
+            // A level that is named overrides the bucket's r and w.
+            (bucket.r, bucket.w) == (0, 0) && resolved(operation.consistency) == resolved(consistency)
+        }
     }
 
     /// Whether a get at this put's consistency may be answered with the put's value. That holds if the get is not

@@ -1,7 +1,10 @@
 //! Tests that operations on one key take effect in submission order, even against a node that executes each batch in
 //! random order.
 
-use dynamo::operation::{Increment, Sibling, value_hash};
+use dynamo::{
+    layout::Level,
+    operation::{Increment, Sibling, value_hash},
+};
 
 use super::*;
 
@@ -133,6 +136,23 @@ fn the_writes_of_a_hot_key_share_calls() {
     assert_eq!(calls(false, (0..50).flat_map(|number| [put(number), GET]).collect()), [1, 1, 49]);
     assert_eq!(calls(true, vec![add(1, None); 5_000]), [1, 1]);
     assert_eq!(calls(true, vec![add(-1, Some((0, i64::MAX))); 5_000]), [1], "all are refused together");
+}
+
+#[test]
+fn a_get_that_names_the_level_of_its_bucket_joins_the_pipeline() {
+    let calls = |level, r| {
+        let (mut bench, mut layout) = (Bench::ordered(false, 1_024), layout(3));
+        layout.buckets.entry("default".to_owned()).or_default().r = r;
+        bench.engine.set_layout(Arc::new(layout), bench.now);
+        for (action, level) in [(put(1), None), (put(2), None), (GET, Some(level))] {
+            bench.consistency.level = level;
+            bench.submit("k", action, 60_000);
+        }
+        bench.consistency.level = None;
+        bench.calls_for([put(3)])
+    };
+    assert_eq!(calls(Level::Available, 0), [1, 2]);
+    assert_eq!([calls(Level::Quorum, 0), calls(Level::Available, 1)], [[1; 4]; 2]);
 }
 
 #[test]
