@@ -29,7 +29,6 @@ use crate::{
     ClusterState, Event, Host,
     ring::commit,
     survey::{ANSWER_TIMEOUT, MemberReports, catch_up, collect_reports},
-    sync::lock,
     upgrade::exchange_settings,
 };
 
@@ -50,7 +49,7 @@ pub async fn run(host: &impl Host, mut autopilot: Autopilot) {
         let activity = step(host, &mut autopilot).await;
         let activity = activity.unwrap_or_else(|failure| Some(Activity::new(State::Blocked, "error", failure.message)));
         let before = host.state().autopilot_activity().and_then(|before| before.reason);
-        lock(&host.state().autopilot).clone_from(&activity);
+        host.state().autopilot.lock().clone_from(&activity);
         if let Some(now) = activity.filter(|now| now.reason.is_some() && now.reason != before) {
             tracing::info!(target: "server::membership::autopilot", state = now.state.word(), "autopilot: {}", now.message);
         }

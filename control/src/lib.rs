@@ -22,4 +22,3 @@ pub mod upgrade;
 
 pub use host::{Cache, Event, Host, Peers, Replica, Tuning};
 pub use state::ClusterState;
-pub use sync::lock;

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     fmt,
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -25,13 +25,14 @@ use dynamo::{
     staging::{Change, StagedChanges, StagingError},
     upgrade::{ClusterVersion, Feature, NodeVersions},
 };
+use parking_lot::Mutex;
 use reports::{autopilot::Activity, upgrade::UpgradeState};
 use schema::convert::{CommitResult, SetBucket, SettingsReply, SettingsRequest, StageReply};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     members::{Members, is_present},
-    sync::{FairLock, Notify, lock},
+    sync::{FairLock, Notify},
     tables::{ClusterTable, Table, TableStore},
 };
 
@@ -113,7 +114,7 @@ impl State {
 
     /// The result of the autopilot's last round; `None` if another node leads.
     pub fn autopilot_activity(&self) -> Option<Activity> {
-        lock(&self.autopilot).clone()
+        self.autopilot.lock().clone()
     }
 }
 

@@ -4,13 +4,14 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
 };
 
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 
 /// Wakes a single waiter. A notification is kept until it is consumed.
 #[derive(Default)]
@@ -45,7 +46,7 @@ impl FairLock {
     }
 
     fn update(&self, change: impl FnOnce(&mut VecDeque<Arc<Notify>>)) {
-        let mut queue = lock(&self.0);
+        let mut queue = self.0.lock();
         change(&mut queue);
         queue.front().inspect(|holder| holder.notify_one());
     }
@@ -55,11 +56,6 @@ impl Drop for FairGuard<'_> {
     fn drop(&mut self) {
         self.0.update(|queue| queue.retain(|waiter| !Arc::ptr_eq(waiter, &self.1)));
     }
-}
-
-/// Ignores poisoning.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

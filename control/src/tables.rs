@@ -1,11 +1,10 @@
 //! The small cluster-wide tables that every node replicates: users, settings, staged ring changes and departed nodes.
 //! Each is a CRDT, and a change is durable before readers see it.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use dynamo::{access::AccessTable, departures::Departures, settings::Settings, staging::StagedChanges};
-
-use crate::sync::lock;
+use parking_lot::{Mutex, MutexGuard};
 
 pub trait ClusterTable: Clone + Default + PartialEq {
     const KIND: TableKind;
@@ -54,12 +53,12 @@ impl<T: ClusterTable> Table<T> {
 
     /// The last committed version. Never waits for the disk.
     pub fn get(&self) -> Arc<T> {
-        Arc::clone(&lock(&self.current))
+        Arc::clone(&self.current.lock())
     }
 
     /// Blocks while another transaction is open.
     pub fn begin(&self) -> Transaction<'_, T> {
-        let writer = lock(&self.writer);
+        let writer = self.writer.lock();
         Transaction { draft: T::clone(&self.get()), table: self, _writer: writer }
     }
 }
@@ -70,7 +69,7 @@ impl<T: ClusterTable> Transaction<'_, T> {
         let has_changed = self.draft != *self.table.get();
         if has_changed {
             store.save(T::KIND, &T::ENCODE(&self.draft))?;
-            *lock(&self.table.current) = Arc::new(self.draft.clone());
+            *self.table.current.lock() = Arc::new(self.draft.clone());
         }
         Ok(has_changed)
     }

@@ -35,7 +35,16 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     // No runtime, sockets or storage engine, so that a simulator can run it.
     (
         "control",
-        &["bytes", "futures-util", "quorate-dynamo", "quorate-reports", "quorate-schema", "tracing", "xxhash-rust"],
+        &[
+            "bytes",
+            "futures-util",
+            "parking_lot",
+            "quorate-dynamo",
+            "quorate-reports",
+            "quorate-schema",
+            "tracing",
+            "xxhash-rust",
+        ],
     ),
     // Bindings: conversions and waking. Whatever knows the protocol is in the client.
     ("sdk-python", &["bytes", "pyo3", "quorate", "rustix"]),

@@ -32,7 +32,7 @@ pub(super) async fn run_jobs(host: &impl Host) {
             Ok(JobResult::Released(_)) => host.sync_partitions(&std::mem::take(&mut differing)),
             Ok(JobResult::Noted(_) | JobResult::Drained) | Err(_) => {}
         }
-        host.reaping().participant_mut().finish(ticket, result, &host.layout());
+        host.reaping().participant.write().finish(ticket, result, &host.layout());
     }
 }
 

@@ -61,8 +61,8 @@ async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
         host.blocking(move |host| host.edit_settings(None, edit)).await?;
     }
     let (reaping, term) = (host.reaping(), custody_term(host));
-    reaping.participant_mut().set_custody_term(term);
-    reaping.participant_mut().set_region_role(host.region_role());
+    reaping.participant.write().set_custody_term(term);
+    reaping.participant.write().set_region_role(host.region_role());
     match request {
         Request::Clock => Ok(Reply::Clock(host.wall_ms())),
         Request::Hurry { full } => {
@@ -73,14 +73,14 @@ async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
             let joined = Arc::clone(&departures);
             host.blocking(move |host| host.join_departures(&joined)).await?;
             crate::lock_out::check_participant(host)?;
-            with_state(host, |state, _| reaping.participant_mut().open(epoch, region_term, departures, rules, state))
+            with_state(host, |state, _| reaping.participant.write().open(epoch, region_term, departures, rules, state))
         }
         Request::Start { ticket, step } => with_state(host, |state, _| {
             if let Step::Sweep { blocked, .. } = &step {
                 let owned = state.rows.iter().filter(|row| !row.is_moved).count();
                 reaping.progress().is_mostly_blocked = 2 * blocked.len() * usize::from(state.layout.replicas) > owned;
             }
-            let mut participant = reaping.participant_mut();
+            let mut participant = reaping.participant.write();
             reaping.give_job(ticket, participant.start(ticket, step, state)?);
             Ok(Reply::Working)
         }),

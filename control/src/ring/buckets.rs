@@ -3,7 +3,7 @@
 //! requests that wait at one node are committed together, in one epoch.
 
 use std::sync::{
-    Arc, MutexGuard, OnceLock, Weak,
+    Arc, OnceLock, Weak,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -14,6 +14,7 @@ use dynamo::{
     ring::Ring,
     staging::{Change, StagedChanges, Subject},
 };
+use parking_lot::MutexGuard;
 use schema::convert::{CommitResult, SetBucket};
 
 use super::{
@@ -26,7 +27,6 @@ use crate::{
     ClusterState, Host,
     state::{BucketQueue, BucketRequest},
     survey::{MemberReports, catch_up, collect_reports_from},
-    sync::lock,
 };
 
 /// The maximum number of attempts to propose a bucket's properties when other changes win the epoch. Each lost attempt
@@ -162,7 +162,7 @@ impl BucketQueue {
 
     /// The requests whose callers still wait.
     fn requests(&self) -> MutexGuard<'_, Vec<Weak<BucketRequest>>> {
-        let mut requests = lock(&self.requests);
+        let mut requests = self.requests.lock();
         requests.retain(|request| request.strong_count() > 0);
         requests
     }

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     time::Duration,
 };
 
@@ -12,13 +11,14 @@ use dynamo::{
     reap::{CacheSize, Filter, Job, Notes, Participant, Policy, Scope, Ticket},
     settings::Settings,
 };
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use reports::{
     names::list,
     reap::{AbsentNode, ReapRun, ReapStatus, ReapTotals},
     units::duration,
 };
 
-use crate::sync::{Notify, lock};
+use crate::sync::Notify;
 
 /// The number of operator-requested audits that are remembered, including queued ones. A command reads its result
 /// within a second.
@@ -28,7 +28,7 @@ const RUNS_MAX: usize = 64;
 pub(crate) const FULL_STRIP_INTERVAL_MS: u64 = 1_000;
 
 pub struct ReapState {
-    participant: RwLock<Participant>,
+    pub(crate) participant: RwLock<Participant>,
     /// The job of the current audit, until the reaper thread takes it.
     job: Mutex<Option<(Ticket, Job)>>,
     job_given: Notify,
@@ -125,11 +125,7 @@ impl ReapState {
     }
 
     pub fn participant(&self) -> RwLockReadGuard<'_, Participant> {
-        self.participant.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn participant_mut(&self) -> RwLockWriteGuard<'_, Participant> {
-        self.participant.write().unwrap_or_else(PoisonError::into_inner)
+        self.participant.read()
     }
 
     /// The mark for a call that leaves its queue now. The peer knows the process from the handshake.
@@ -138,18 +134,18 @@ impl ReapState {
     }
 
     pub fn progress(&self) -> MutexGuard<'_, Progress> {
-        lock(&self.progress)
+        self.progress.lock()
     }
 
     /// Passes a job to the reaper thread. One that still waits belongs to an abandoned audit.
     pub(crate) fn give_job(&self, ticket: Ticket, job: Job) {
-        *lock(&self.job) = Some((ticket, job));
+        *self.job.lock() = Some((ticket, job));
         self.job_given.notify_one();
     }
 
     pub(crate) async fn next_job(&self) -> (Ticket, Job) {
         loop {
-            if let Some(job) = lock(&self.job).take() {
+            if let Some(job) = self.job.lock().take() {
                 return job;
             }
             self.job_given.notified().await;

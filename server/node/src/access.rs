@@ -13,7 +13,7 @@ mod storage;
 use std::{
     net::IpAddr,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -25,6 +25,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     ring::topology,
 };
+use parking_lot::RwLock;
 use reports::autopilot::refused;
 use schema::convert::{TokenEntry, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
@@ -119,7 +120,7 @@ impl Access {
     }
 
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     fn version(&self) -> u64 {
@@ -300,7 +301,7 @@ impl Access {
         }
         storage::configure(&self.store, &table);
         let snapshot = Snapshot::new(table, before.version + 1);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&snapshot);
+        *self.current.write() = Arc::clone(&snapshot);
         self.is_open.store(snapshot.is_open, Ordering::Release);
         self.version.store(snapshot.version, Ordering::Release);
         Ok(true)

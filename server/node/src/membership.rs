@@ -22,7 +22,7 @@ pub mod secrets;
 mod versions;
 
 use std::sync::{
-    Arc, Mutex,
+    Arc,
     atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
 };
 
@@ -32,6 +32,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     ring::Ring,
 };
+use parking_lot::Mutex;
 use store::{OpenError, Store};
 use tokio::sync::watch;
 

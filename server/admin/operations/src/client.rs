@@ -7,7 +7,7 @@ mod nodes;
 use std::{
     fmt,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -17,6 +17,7 @@ use dynamo::{
     operation::{Address, Consistency, Receipt},
 };
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate::{Builder, Client, Delete, Put};
 use reports::warnings::Warning;
 use serde_json::{Value, json};

@@ -11,13 +11,15 @@ use std::{
     mem,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
     thread::{self, Thread},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 /// The maximum sleep time, which bounds the delay in noticing a missed stop signal.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
@@ -101,11 +103,11 @@ struct Ready {
 impl Ready {
     /// Moves the whole list into `batch`, which must be empty and whose memory the list takes over.
     fn take(&self, batch: &mut Vec<Slot>) {
-        mem::swap(&mut *self.slots.lock().unwrap_or_else(PoisonError::into_inner), batch);
+        mem::swap(&mut *self.slots.lock(), batch);
     }
 
     fn push(&self, slot: Slot) {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner).push(slot);
+        self.slots.lock().push(slot);
         // Only the first push of a burst wakes the thread.
         if self.sleeping.load(Ordering::SeqCst) && self.sleeping.swap(false, Ordering::SeqCst) {
             self.thread.unpark();
@@ -115,7 +117,7 @@ impl Ready {
     fn sleep(&self, longest: Duration) {
         self.sleeping.store(true, Ordering::SeqCst);
         // A slot may have been added between taking the list and this point; from here on, pushing unparks the thread.
-        if self.slots.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+        if self.slots.lock().is_empty() {
             thread::park_timeout(longest);
         }
         self.sleeping.store(false, Ordering::SeqCst);

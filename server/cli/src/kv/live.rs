@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use import::{
     Line, Position,
     live::{Conversion, Database, Scan, Tally, Url},
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -191,7 +192,7 @@ impl Live {
             };
             let mut scan = Scan { conversion: &conversion, position, tally: Tally::default(), emit: &mut emit };
             let end = scan.run(&database.primaries[primary]);
-            tally.lock().unwrap_or_else(PoisonError::into_inner).merge(scan.tally);
+            tally.lock().merge(scan.tally);
             end.map_err(unreadable)
         })
     }
@@ -235,7 +236,7 @@ impl Live {
         let database = Arc::clone(&self.database);
         let mut warnings =
             blocking(move || Ok([database.check()?, Vec::from_iter(database.check_size()?)].concat())).await?;
-        if self.tally.lock().unwrap_or_else(PoisonError::into_inner).has_restarted {
+        if self.tally.lock().has_restarted {
             warnings
                 .push("Redis may have restarted, so it was read again; keys that it had not saved are missing".into());
         }
@@ -250,7 +251,7 @@ impl Live {
 
     /// Adds the counts of this input to a command's summary.
     pub(super) fn summarize(&self, json: &mut Value, text: &mut String) {
-        let tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let tally = self.tally.lock();
         (json["types"], json["unsupported"]) = (json!(tally.types), json!(tally.unsupported));
         (json["removed"], json["extra"]) = (json!(self.removed), json!(self.extra));
         let list = |counts: &BTreeMap<String, u64>| {
@@ -273,7 +274,7 @@ impl Live {
 
     /// What to know before an application uses the copy.
     pub(super) fn advise(&self) {
-        let sessions = self.tally.lock().unwrap_or_else(PoisonError::into_inner).sessions;
+        let sessions = self.tally.lock().sessions;
         if sessions > 0 && !self.conversion.is_for_proxy {
             eprintln!(
                 "note: {} keys look like a web framework's sessions. Quorate's session adapters use other keys and \

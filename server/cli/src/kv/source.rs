@@ -9,7 +9,7 @@ use std::{
     io::{self, Read},
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{self, Arc, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -93,7 +93,7 @@ pub(super) struct Item {
 
 /// Shared by the readers of all files of a command, because they may have the same keys.
 #[derive(Clone)]
-pub(super) struct Checks(Arc<sync::Mutex<CheckState>>);
+pub(super) struct Checks(Arc<parking_lot::Mutex<CheckState>>);
 
 struct CheckState {
     router: BucketRouter,
@@ -209,7 +209,7 @@ impl Files {
 
     pub(super) fn checks(&self, collisions: Option<Collisions>) -> Checks {
         let (router, unused_field) = (BucketRouter::new(&self.target), self.expires_field.clone());
-        Checks(Arc::new(sync::Mutex::new(CheckState {
+        Checks(Arc::new(parking_lot::Mutex::new(CheckState {
             router,
             collisions,
             notes: HashSet::new(),
@@ -237,7 +237,7 @@ impl Files {
                     sink.send(place, line)?;
                 }
             }
-            checks.state().continuations.push(records.continuation());
+            checks.0.lock().continuations.push(records.continuation());
             match offset < start.end_offset {
                 true => Err(CommandError::failed("the input is shorter than when it was last read")
                     .next("load it from the beginning, without --resume")),
@@ -248,12 +248,8 @@ impl Files {
 }
 
 impl Checks {
-    fn state(&self) -> MutexGuard<'_, CheckState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn apply(&self, line: Line, mut origin: Origin) -> Result<Line, CommandError> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if line != Line::Blank {
             state.dumps.add(origin.dump_mark);
         }
@@ -275,7 +271,7 @@ impl Checks {
 
     /// After the last file: the reasons to believe that records are missing.
     pub(super) fn gaps(&self) -> Vec<String> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(name) = &state.unused_field {
             eprintln!("warning: no record has an expiry time in `{name}`; check --expires-field");
         }
@@ -288,7 +284,7 @@ impl Checks {
 
     /// After [`Self::gaps`]: the number of records that repeat a key.
     pub(super) fn repeated(&self) -> u64 {
-        self.state().collisions.as_ref().map_or(0, |collisions| collisions.repeated)
+        self.0.lock().collisions.as_ref().map_or(0, |collisions| collisions.repeated)
     }
 }
 

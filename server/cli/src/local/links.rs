@@ -12,11 +12,12 @@ mod relays;
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     runtime,
     sync::{oneshot, watch},
@@ -109,7 +110,7 @@ impl Links {
     }
 
     pub fn set_process(&self, node: usize, process: Option<u32>) {
-        self.shared.processes.lock().unwrap_or_else(PoisonError::into_inner)[node] = process;
+        self.shared.processes.lock()[node] = process;
     }
 
     /// Starts a node's process. Until its id is known, the proxies wait with the question who connected, so that no
@@ -120,7 +121,7 @@ impl Links {
         start: impl FnOnce() -> Result<T, E>,
         id: impl FnOnce(&T) -> u32,
     ) -> Result<T, E> {
-        let mut processes = self.shared.processes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut processes = self.shared.processes.lock();
         let started = start()?;
         processes[node] = Some(id(&started));
         Ok(started)

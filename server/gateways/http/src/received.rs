@@ -3,7 +3,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -14,6 +14,7 @@ use axum::{
 };
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -107,7 +108,7 @@ pub(super) async fn read_body(
 impl Rest {
     /// Takes in what is left. Returns whether that was all.
     pub(super) async fn take_in(self) -> bool {
-        let Some(mut body) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() else { return true };
+        let Some(mut body) = self.0.lock().take() else { return true };
         let mut left = REST_BYTES;
         let all = async {
             while let Some(Ok(frame)) = body.frame().await {
@@ -147,6 +148,6 @@ impl hyper::body::Body for Received {
 impl Drop for Received {
     fn drop(&mut self) {
         let left = self.body.take().filter(|body| !body.is_end_stream());
-        *self.rest.lock().unwrap_or_else(PoisonError::into_inner) = left;
+        *self.rest.lock() = left;
     }
 }

@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -19,6 +19,7 @@ use axum::http::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use daemon::NodeView;
 use dynamo::operation::Receipt;
+use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
@@ -63,7 +64,7 @@ impl Origin {
     /// previous request.
     pub(super) fn judged_host(&self, shown: Option<&HeaderValue>, judge: impl FnOnce() -> bool) -> bool {
         let Some(shown) = shown else { return judge() };
-        let mut last = lock(&self.host);
+        let mut last = self.host.lock();
         match &*last {
             Some((host, verdict)) if host == shown => *verdict,
             _ => last.insert((shown.clone(), judge())).1,
@@ -73,7 +74,7 @@ impl Origin {
     /// Returns the header text of a receipt, usually from the cache. On a miss, `write` returns the text and whether it
     /// may be cached.
     pub(super) fn receipt_text(&self, given: &Receipt, write: impl FnOnce() -> (HeaderValue, bool)) -> HeaderValue {
-        let mut last = lock(&self.receipt);
+        let mut last = self.receipt.lock();
         if let Some((receipt, text)) = &*last
             && receipt == given
         {
@@ -156,12 +157,12 @@ impl Gateway {
         };
         let suffix_of = |agent: &str, address: IpAddr| format!(" {agent}{}", self.node.forwarded_for(&token, address));
         let mut suffix = suffix_of(&agent_of(headers), origin.address.ip());
-        if !lock(&self.sessions.clients).has_room_for_own(&format!("{token}{suffix}")) {
+        if !self.sessions.clients.lock().has_room_for_own(&format!("{token}{suffix}")) {
             let address = if is_audited { origin.address.ip() } else { Ipv4Addr::UNSPECIFIED.into() };
             suffix = suffix_of(OTHER_CALLERS, address);
         }
         let key = format!("{token}{suffix}");
-        let (slot, is_new) = lock(&self.sessions.clients).slot(&key)?;
+        let (slot, is_new) = self.sessions.clients.lock().slot(&key)?;
         if is_new {
             let (node, checked) = (self.node.clone(), (shown.is_some() && !was_open).then(|| token.clone()));
             let is_valid = move || {
@@ -228,7 +229,7 @@ impl Entry {
 async fn expire(clients: Arc<Mutex<Clients>>, token: String, slot: Weak<Slot>, is_valid: impl Fn() -> bool) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        if lock(&clients).expire(&token, &slot, is_valid(), Instant::now()) {
+        if clients.lock().expire(&token, &slot, is_valid(), Instant::now()) {
             return;
         }
     }
@@ -256,10 +257,6 @@ pub(super) fn token_of(shown: &HeaderValue) -> Result<String, Problem> {
         Some(rest).filter(|_| scheme.eq_ignore_ascii_case("basic")).and_then(|it| STANDARD.decode(it.trim()).ok());
     let text = decoded.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(wrong)?;
     text.split_once(':').map(|(_, password)| password.to_owned()).ok_or_else(wrong)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use axum::{Router, http::StatusCode, routing::get};
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::text::encode,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -70,7 +71,7 @@ impl Metrics {
 
     /// Counts and logs a refusal. `what` is a command, or the kind of limit that a connection has reached.
     pub(crate) fn refuse(&self, what: &[u8], reason: &str) {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         let is_name = what.len() <= NAME_BYTES_MAX && what.iter().all(u8::is_ascii_alphanumeric);
         let name = is_name.then(|| String::from_utf8_lossy(what).to_ascii_lowercase());
         let name = name.filter(|name| logged.len() < NAMES_MAX || logged.contains_key(name));

@@ -8,12 +8,13 @@ use std::{
     net::SocketAddr,
     ops::{Add, Sub},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use reports::diagnosis::{ClientRate, client_name};
 use schema::convert::{ClientsRequest, ConnectedClient};
 use tokio::sync::Notify;
@@ -157,13 +158,13 @@ impl Clients {
     /// Adds a client for as long as its registration lasts.
     pub(super) fn register(&self, client: Client) -> Registration {
         let (number, client) = (self.next.fetch_add(1, Ordering::Relaxed), Arc::new(client));
-        lock(&self.registry).open.insert(number, (Arc::clone(&client), Default::default()));
+        self.registry.lock().open.insert(number, (Arc::clone(&client), Default::default()));
         Registration { registry: Arc::clone(&self.registry), number, client }
     }
 
     /// The clients, after ending connections if some are named.
     pub fn list(&self, request: &ClientsRequest) -> Vec<ConnectedClient> {
-        let clients: Vec<_> = lock(&self.registry).open.values().map(|(client, _)| Arc::clone(client)).collect();
+        let clients: Vec<_> = self.registry.lock().open.values().map(|(client, _)| Arc::clone(client)).collect();
         for client in clients.iter().filter(|client| client.is_meant(request)) {
             client.is_ended.store(true, Ordering::Relaxed);
             client.end.notify_one();
@@ -186,7 +187,7 @@ impl Clients {
 
     /// Begins the next period, if that is due.
     pub(crate) fn sample(&self, now: Instant) {
-        let Registry { starts, open, closed } = &mut *lock(&self.registry);
+        let Registry { starts, open, closed } = &mut *self.registry.lock();
         if now.saturating_duration_since(starts[1]) < PERIOD {
             return;
         }
@@ -200,7 +201,7 @@ impl Clients {
 
     /// The recent rates, busiest first. An idle connection is left out unless it has an agent to report.
     pub fn rates(&self, now: Instant) -> Vec<ClientRate> {
-        let registry = lock(&self.registry);
+        let registry = self.registry.lock();
         let since = |start: Instant| now.saturating_duration_since(start.max(registry.starts[0]));
         let open = registry.open.values().filter_map(|(client, totals)| {
             let (identity, work) = (&client.identity, client.total() - totals[0]);
@@ -225,7 +226,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Registry { open, closed, .. } = &mut *lock(&self.registry);
+        let Registry { open, closed, .. } = &mut *self.registry.lock();
         let Some((client, totals)) = open.remove(&self.number) else { return };
         if client.total() == totals[0] {
             return;
@@ -261,10 +262,6 @@ impl Sub for Work {
     fn sub(self, other: Self) -> Self {
         Self { operations: self.operations - other.operations, bytes: self.bytes - other.bytes }
     }
-}
-
-fn lock(registry: &Mutex<Registry>) -> MutexGuard<'_, Registry> {
-    registry.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -18,6 +17,7 @@ use dynamo::{
     reap::{needs_eviction, overflows},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
+use parking_lot::Mutex;
 
 use super::Access;
 use crate::membership::RingSnapshot;
@@ -218,21 +218,17 @@ impl Access {
 impl<T: Clone> Recent<T> {
     fn get(&self, name: &str, find: impl FnOnce() -> T) -> T {
         let began = Instant::now();
-        if let Some((_, known)) = self.lock().get(name).filter(|(until, _)| began < *until) {
+        if let Some((_, known)) = self.0.lock().get(name).filter(|(until, _)| began < *until) {
             return known.clone();
         }
         let found = find();
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         // Clients choose the names of buckets.
         if known.len() >= ENTRIES_MAX {
             known.clear();
         }
         known.insert(name.to_owned(), (began + CACHE_TTL.max(began.elapsed() * KNOWN_TIMES), found.clone()));
         found
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (Instant, T)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,6 @@
 //! Token-bucket rate limits on the operations and bytes per second of each user and each bucket on this node.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Instant,
-};
+use std::{collections::HashMap, time::Instant};
 
 use bytes::Bytes;
 use dynamo::{
@@ -12,6 +8,7 @@ use dynamo::{
     command::Command,
     operation::{ErrorCode, Failure, Operation},
 };
+use parking_lot::Mutex;
 use schema::convert::operation_bytes;
 
 /// Bytes that were read are charged afterward, and delay later calls by at most this many seconds.
@@ -73,7 +70,7 @@ impl Rates {
         let now = Instant::now();
         let owe = |subject: Subject, limits: Limits, bytes: u64| {
             if limits.bytes > 0 && bytes > 0 {
-                let mut balances = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut balances = self.0.lock();
                 let balance = balances.entry(subject).or_insert_with(|| Balance::full(&limits, now));
                 balance.grow(&limits, now);
                 // Cap the debt, so that other users of the bucket do not wait indefinitely.
@@ -95,7 +92,7 @@ impl Rates {
         if !limits.has_rates() {
             return Ok(());
         }
-        let mut balances = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut balances = self.0.lock();
         let balance = balances.entry(subject.clone()).or_insert_with(|| Balance::full(limits, now));
         balance.grow(limits, now);
         if let Some(wait_ms) = balance.wait_ms(limits) {

@@ -3,14 +3,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
-use control::lock;
 use dynamo::ident::NodeId;
+use parking_lot::Mutex;
 
 use super::swim::{GossipStats, Liveness};
 
@@ -27,7 +24,7 @@ pub struct MembershipView {
 impl MembershipView {
     /// The state of a node in gossip, if it is known there.
     pub fn liveness(&self, node: NodeId) -> Option<Liveness> {
-        lock(&self.liveness_by_node).get(&node).copied()
+        self.liveness_by_node.lock().get(&node).copied()
     }
 
     /// Whether gossip is running.
@@ -42,12 +39,12 @@ impl MembershipView {
 
     /// The nodes that answer calls but send no gossip.
     pub fn silent(&self) -> Vec<NodeId> {
-        lock(&self.silent).clone()
+        self.silent.lock().clone()
     }
 
     /// Name, value and meaning of each counter.
     pub fn counters(&self) -> [(&'static str, u64, &'static str); 7] {
-        let (tally, timeout_factor) = *lock(&self.tally);
+        let (tally, timeout_factor) = *self.tally.lock();
         [
             ("gossip_packets_out", tally.packets_out, "gossip packets sent"),
             ("gossip_bytes_out", tally.bytes_out, "bytes of gossip sent, excluding IP and UDP headers"),
@@ -68,16 +65,16 @@ impl MembershipView {
     }
 
     pub(super) fn set_liveness(&self, node: NodeId, liveness: Liveness) {
-        lock(&self.liveness_by_node).insert(node, liveness);
+        self.liveness_by_node.lock().insert(node, liveness);
     }
 
     pub(super) fn set_silent(&self, silent: Vec<NodeId>) {
-        *lock(&self.silent) = silent;
+        *self.silent.lock() = silent;
     }
 
     /// Removes nodes that have left the ring.
     pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        lock(&self.liveness_by_node).retain(|node, _| is_member(*node));
+        self.liveness_by_node.lock().retain(|node, _| is_member(*node));
     }
 
     pub(super) fn set_running(&self, is_running: bool) {
@@ -90,7 +87,7 @@ impl MembershipView {
     }
 
     pub(super) fn publish(&self, tally: &GossipStats, timeout_factor: u32) {
-        *lock(&self.tally) = (*tally, timeout_factor);
+        *self.tally.lock() = (*tally, timeout_factor);
     }
 }
 

@@ -1,19 +1,15 @@
 //! The non-blocking interface through which a node's other threads send requests to the maintenance (background repair)
 //! thread. Requests are deduplicated, so the queue does not grow with the number of reads of a corrupt key.
 
-use std::{
-    collections::BTreeSet,
-    mem,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, mem, sync::Arc};
 
-use control::lock;
 use dynamo::{
     ident::StoreKey,
     layout::NodeIndex,
     maintenance::{MaintenanceStatus, RateLimiter, RepairProgress, Transfer, TransferTotals, UNREADABLE_MAX},
     tick::Tick,
 };
+use parking_lot::Mutex;
 use schema::convert::RepairRun;
 use tokio::sync::{Notify, oneshot};
 
@@ -78,7 +74,7 @@ impl MaintenanceHandle {
     /// Reports a damaged record of this node, which is rebuilt from the other replicas.
     pub fn corrupt(&self, store_key: StoreKey) {
         let is_new = {
-            let mut inbox = lock(&self.inbox);
+            let mut inbox = self.inbox.lock();
             // A scrub finds again what exceeds the limit.
             inbox.corrupt.len() < UNREADABLE_MAX && inbox.corrupt.insert(store_key)
         };
@@ -90,7 +86,7 @@ impl MaintenanceHandle {
     /// Starts tasks now that would otherwise run later.
     pub fn run(&self, run: RepairRun) {
         {
-            let wanted = &mut lock(&self.inbox).run;
+            let wanted = &mut self.inbox.lock().run;
             wanted.exchange |= run.exchange;
             wanted.hints |= run.hints;
             wanted.scrub |= run.scrub;
@@ -100,20 +96,20 @@ impl MaintenanceHandle {
 
     /// Accepts the loss of data that only the currently damaged records have.
     pub fn accept_loss(&self) {
-        lock(&self.inbox).accepts_loss = true;
+        self.inbox.lock().accepts_loss = true;
         self.wake.notify_one();
     }
 
     /// Syncs partitions with their other owners now.
     pub fn sync_partitions(&self, partitions: &[u32]) {
-        lock(&self.inbox).partitions.extend(partitions);
+        self.inbox.lock().partitions.extend(partitions);
         self.wake.notify_one();
     }
 
     /// Completes when the tasks that are running have ended, and their calls have left the queues.
     pub fn drain(&self) -> oneshot::Receiver<()> {
         let (done, drained) = oneshot::channel();
-        lock(&self.inbox).drained = Some(done);
+        self.inbox.lock().drained = Some(done);
         self.wake.notify_one();
         drained
     }
@@ -121,7 +117,7 @@ impl MaintenanceHandle {
     /// Syncs with these peers, and replies at once with those that need no more syncs.
     pub fn catch_up(&self, behind: Behind) -> oneshot::Receiver<Behind> {
         let (reply, synced) = oneshot::channel();
-        lock(&self.inbox).behind.push((behind, reply));
+        self.inbox.lock().behind.push((behind, reply));
         self.wake.notify_one();
         synced
     }
@@ -137,21 +133,21 @@ impl MaintenanceHandle {
 
     /// Whether a sync or a rebuild of this partition is running.
     pub fn works_on(&self, partition: u32) -> bool {
-        lock(&self.at_work).contains(&partition)
+        self.at_work.lock().contains(&partition)
     }
 
     /// Sets the partitions that are being synced or rebuilt.
     pub(super) fn set_at_work(&self, partitions: BTreeSet<u32>) {
-        *lock(&self.at_work) = partitions;
+        *self.at_work.lock() = partitions;
     }
 
     /// The moving partitions of this node: totals, and those that are being worked on.
     pub fn transfers(&self) -> (TransferTotals, Vec<Transfer>) {
-        lock(&self.transfers).clone()
+        self.transfers.lock().clone()
     }
 
     pub(super) fn set_transfers(&self, totals: TransferTotals, transfers: Vec<Transfer>) {
-        *lock(&self.transfers) = (totals, transfers);
+        *self.transfers.lock() = (totals, transfers);
     }
 
     /// Waits for a request.
@@ -161,16 +157,16 @@ impl MaintenanceHandle {
 
     /// Takes the requests.
     pub(super) fn take(&self) -> Inbox {
-        mem::take(&mut *lock(&self.inbox))
+        mem::take(&mut *self.inbox.lock())
     }
 
     pub(super) fn seen(&self) -> StatusSnapshot {
-        *lock(&self.seen)
+        *self.seen.lock()
     }
 
     /// Updates the status.
     pub(super) fn show(&self, change: impl FnOnce(&mut StatusSnapshot)) {
-        change(&mut lock(&self.seen));
+        change(&mut self.seen.lock());
     }
 }
 

@@ -1,13 +1,13 @@
 //! This node as a Paxos acceptor for layouts: promises and accepted layouts are durable before they are answered, so that no restart makes
 //! it vote twice.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use control::lock;
 use dynamo::{
     acceptor::{Acceptor, AcceptorReply},
     operation::{ErrorCode, Failure},
 };
+use parking_lot::Mutex;
 use schema::convert::BallotRequest;
 
 use super::Membership;
@@ -28,7 +28,7 @@ impl Membership {
             let message = format!("could not read or persist this node's acceptor state: {error}; it did not vote");
             Failure::new(ErrorCode::Internal, message)
         };
-        let mut held = lock(&self.acceptor.0);
+        let mut held = self.acceptor.0.lock();
         let newest = self.layout();
         let before = match held.take() {
             Some(acceptor) => acceptor,

@@ -4,7 +4,7 @@
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
-use control::{ClusterState, lock};
+use control::ClusterState;
 use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
@@ -35,7 +35,7 @@ impl Membership {
     /// Applies the next layout, and blocks until it is durable and the store has adopted its partitions. Applying a
     /// layout twice is not an error. After a failure, the layout is still decided, and is fetched again.
     pub fn apply_layout(&self, layout: Layout) -> Result<(), Failure> {
-        let _turn = lock(&self.deciding);
+        let _turn = self.deciding.lock();
         let known = self.ring_snapshot();
         if layout.epoch <= known.ring.epoch() {
             return same_history(&known.ring, &layout);
@@ -64,7 +64,7 @@ impl Membership {
     /// and these are fetched afterward. All other local partitions belong to owner sets that the new layout shows to be
     /// retired.
     pub fn skip_to_layout(&self, layout: Layout) -> Result<(), Failure> {
-        let _turn = lock(&self.deciding);
+        let _turn = self.deciding.lock();
         let known = self.ring_snapshot();
         if layout.epoch <= known.ring.epoch() {
             return same_history(&known.ring, &layout);
@@ -97,7 +97,7 @@ impl Membership {
     /// Adds a layout that is older than the oldest one here: a node that joined later needs it to know the earlier owners of partitions.
     /// Blocks.
     pub fn backfill_layout(&self, layout: Layout) -> Result<(), Failure> {
-        let _turn = lock(&self.deciding);
+        let _turn = self.deciding.lock();
         let known = self.ring_snapshot();
         layout.check().map_err(|error| Failure::new(ErrorCode::InvalidRequest, error.to_string()))?;
         let (layout, mut ring) = (Arc::new(layout), (*known.ring).clone());
@@ -115,7 +115,7 @@ impl Membership {
     /// For when partitions of the newest layout are missing in the store: the store follows the ring once more, and the threads that work
     /// with partitions are notified. Blocks.
     pub(crate) fn adopt_again(&self) {
-        let _turn = lock(&self.deciding);
+        let _turn = self.deciding.lock();
         let known = self.ring_snapshot();
         match self.adopt(&known) {
             Ok(()) => self.publish(known.next(Arc::clone(&known.ring), self.id)),
@@ -127,7 +127,7 @@ impl Membership {
 
     /// Deletes layouts that no partition here needs, except the newest [`LAYOUTS_KEPT`]. Blocks.
     pub fn forget_old_layouts(&self) -> Result<(), Failure> {
-        let _turn = lock(&self.deciding);
+        let _turn = self.deciding.lock();
         self.forget()
     }
 

@@ -4,19 +4,19 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
-use control::lock;
 use dynamo::{
     cluster_time::{ClusterTime, Reading, is_suspicious},
     ident::NodeId,
     operation::{ErrorCode, Failure},
     tick::Tick,
 };
+use parking_lot::Mutex;
 use schema::convert::ReplyHeader;
 use store::{Store, wall_clock};
 use tokio::{sync::Notify, time::timeout};
@@ -131,7 +131,7 @@ impl ClusterClock {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut ClusterTime, Reading) -> T) -> T {
-        let (mut time, now) = (lock(&self.time), read_together());
+        let (mut time, now) = (self.time.lock(), read_together());
         let (was_corrected, next_sample) = (is_outvoted(&time), time.next_sample());
         time.observe(now);
         let result = change(&mut time, now);

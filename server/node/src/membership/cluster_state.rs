@@ -127,7 +127,7 @@ impl ClusterState for Membership {
         }
         let layout = self.layout();
         let members = self.counted_members(&layout);
-        let heard = self.versions.heard();
+        let heard = self.versions.heard.lock();
         // A report from a later epoch does not count: that layout may have more members.
         let reported =
             |id| heard.get(&id).filter(|report| report.epoch <= layout.epoch).map(|report| report.program.versions);
@@ -137,7 +137,7 @@ impl ClusterState for Membership {
     fn upgrade_state(&self, is_away: impl Fn(NodeId) -> bool) -> UpgradeState {
         let layout = self.layout();
         let members = self.counted_members(&layout);
-        let heard = self.versions.heard();
+        let heard = self.versions.heard.lock();
         let program = |id| match id == self.id {
             true => Some(Program { release: release::version(), versions: self.own_versions() }),
             false => heard.get(&id).filter(|_| !is_away(id)).map(|report| report.program.clone()),

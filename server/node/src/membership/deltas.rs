@@ -1,13 +1,10 @@
 //! A cache of the deltas from earlier ring layouts to the newest one, for clients that have an earlier one. Each delta
 //! is computed once for all clients, and dropped when the ring changes.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use control::lock;
 use dynamo::layout::delta::Delta;
+use parking_lot::Mutex;
 
 use super::RingSnapshot;
 
@@ -22,7 +19,7 @@ impl RingSnapshot {
     pub(crate) fn delta_from(&self, epoch: u64, hash: &[u8]) -> Option<Arc<Delta>> {
         let old = self.ring.layout(epoch).filter(|old| old.epoch < self.layout().epoch)?;
         // Hold the lock while computing, because concurrent clients need the same delta.
-        let mut deltas = lock(&self.deltas.0);
+        let mut deltas = self.deltas.0.lock();
         let make = || Delta::between(old, self.layout()).filter(|delta| delta.is_worth_it(self.layout())).map(Arc::new);
         let delta = deltas.entry(epoch).or_insert_with(make).clone();
         delta.filter(|delta| *hash == delta.from_hash)

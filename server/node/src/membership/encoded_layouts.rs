@@ -2,18 +2,15 @@
 //! every chunk. Entries are short-lived: after a ring change, all nodes fetch the same layout within seconds, and then
 //! none for a long time.
 
-use std::{
-    sync::Mutex,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use control::lock;
 use dynamo::{
     layout::{Layout, delta::Delta},
     operation::{ErrorCode, Failure},
     ring::Ring,
 };
+use parking_lot::Mutex;
 use schema::convert::{LayoutPiece, LayoutRequest, write_delta};
 
 /// Maximum number of cache entries: the full and delta encodings of the newest layout, and of its predecessor, which
@@ -70,13 +67,13 @@ impl EncodedLayoutCache {
 
     /// Drops encodings that were not requested for a while.
     pub fn forget_idle(&self) {
-        let mut kept = lock(&self.0);
+        let mut kept = self.0.lock();
         kept.retain(|encoded| encoded.asked_at.elapsed() < KEPT_FOR);
     }
 
     fn bytes(&self, epoch: u64, form: Form, make: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
         // Held during the encoding: other nodes that ask meanwhile need the same bytes.
-        let mut kept = lock(&self.0);
+        let mut kept = self.0.lock();
         let known = kept.iter().position(|encoded| (encoded.epoch, encoded.form) == (epoch, form));
         let mut encoded = match known {
             Some(at) => kept.remove(at),
@@ -154,18 +151,18 @@ mod tests {
             cache.piece(&ring, &question).unwrap().bytes.as_ptr() as usize - offset as usize
         };
         assert_eq!(lies_at(1, 0), lies_at(1, 100));
-        assert_eq!(cache.0.lock().unwrap().len(), 1);
+        assert_eq!(cache.0.lock().len(), 1);
         for epoch in 1..=ring.epoch() {
             lies_at(epoch, 0);
         }
-        let kept: Vec<u64> = cache.0.lock().unwrap().iter().map(|encoded| encoded.epoch).collect();
+        let kept: Vec<u64> = cache.0.lock().iter().map(|encoded| encoded.epoch).collect();
         assert_eq!(kept, (3..=ring.epoch()).collect::<Vec<_>>());
         cache.forget_idle();
-        assert_eq!(cache.0.lock().unwrap().len(), KEPT_MAX);
+        assert_eq!(cache.0.lock().len(), KEPT_MAX);
         // Nothing is encoded for a node that only asks for the newest epoch.
         let asked = EncodedLayoutCache::default();
         let newest = asked.piece(&ring, &LayoutRequest { offset: u64::MAX, ..of(0, None) }).unwrap();
         assert_eq!((newest.newest, newest.bytes.len()), (ring.epoch(), 0));
-        assert!(asked.0.lock().unwrap().is_empty());
+        assert!(asked.0.lock().is_empty());
     }
 }

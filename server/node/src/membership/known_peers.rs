@@ -12,10 +12,10 @@
 //!
 //! A node does not check itself: its peers do, and reject it.
 
-use std::{collections::BTreeMap, fmt, sync::Mutex};
+use std::{collections::BTreeMap, fmt};
 
-use control::lock;
 use dynamo::ident::NodeId;
+use parking_lot::Mutex;
 
 use store::{OpenError, Store};
 
@@ -134,17 +134,17 @@ impl KnownPeers {
 
     /// Whether no peer has ever connected.
     pub fn is_empty(&self) -> bool {
-        lock(&self.memory).known.is_empty()
+        self.memory.lock().known.is_empty()
     }
 
     /// The data directory that a node had before, if it is not this one.
     pub fn former_directory(&self, node: NodeId, directory: u128) -> Option<u128> {
-        lock(&self.memory).known.get(&node).map(|known| known.directory).filter(|known| *known != directory)
+        self.memory.lock().known.get(&node).map(|known| known.directory).filter(|known| *known != directory)
     }
 
     /// Accepts a peer, or rejects one that has lost data. No data may be exchanged with it until it [`Self::is_durable`].
     pub(super) fn admit(&self, node: NodeId, claim: &DirectoryState<'_>) -> Result<(), PeerRejection> {
-        let mut memory = lock(&self.memory);
+        let mut memory = self.memory.lock();
         if let Some(after) = judge(memory.known.get(&node), claim)? {
             memory.unflushed.insert(node, after.process);
             memory.known.insert(node, after);
@@ -155,32 +155,32 @@ impl KnownPeers {
     /// Remembers a former member forever, from the next flush on.
     pub(super) fn note_removed(&self, node: NodeId) {
         let record = PeerRecord { directory: DIRECTORY_REMOVED, process: ProcessId::default(), positions: Vec::new() };
-        lock(&self.memory).known.insert(node, record);
+        self.memory.lock().known.insert(node, record);
     }
 
     pub(super) fn is_removed(&self, node: NodeId) -> bool {
-        lock(&self.memory).known.get(&node).is_some_and(|known| known.directory == DIRECTORY_REMOVED)
+        self.memory.lock().known.get(&node).is_some_and(|known| known.directory == DIRECTORY_REMOVED)
     }
 
     pub(super) fn is_durable(&self, node: NodeId) -> bool {
-        !lock(&self.memory).unflushed.contains_key(&node)
+        !self.memory.lock().unflushed.contains_key(&node)
     }
 
     /// The latest process of a node, if one has connected.
     pub fn process_of(&self, node: NodeId) -> Option<ProcessId> {
-        lock(&self.memory).known.get(&node).map(|known| known.process).filter(|process| !process.is_unsaid())
+        self.memory.lock().known.get(&node).map(|known| known.process).filter(|process| !process.is_unsaid())
     }
 
     /// Whether this is the latest process of a node; also true when the node does not report its process.
     pub fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
         process.is_unsaid()
             || self.is_removed(node)
-            || lock(&self.memory).known.get(&node).is_none_or(|known| known.process == process)
+            || self.memory.lock().known.get(&node).is_none_or(|known| known.process == process)
     }
 
     /// A peer reported how many changes its store has made durable.
     pub(crate) fn note_positions(&self, node: NodeId, process: ProcessId, positions: &[u64]) {
-        let memory = &mut *lock(&self.memory);
+        let memory = &mut *self.memory.lock();
         if let Some(known) = memory.known.get_mut(&node)
             && known.process == process
         {
@@ -195,21 +195,21 @@ impl KnownPeers {
 
     /// Returns whether a save is due.
     fn count_period(&self) -> bool {
-        let mut memory = lock(&self.memory);
+        let mut memory = self.memory.lock();
         memory.periods += 1;
         memory.is_unsaved && memory.periods >= memory.known.len().div_ceil(PEERS_PER_SAVE)
     }
 
     /// Has the whole table written.
     pub(super) fn flush<E>(&self, write: impl FnOnce(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let _order = lock(&self.order);
+        let _order = self.order.lock();
         let (bytes, written) = {
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.lock();
             (memory.is_unsaved, memory.periods) = (false, 0);
             (encode(self.me.start(), &memory.known), memory.unflushed.clone())
         };
-        write(&bytes).inspect_err(|_| lock(&self.memory).is_unsaved = true)?;
-        lock(&self.memory).unflushed.retain(|node, process| written.get(node) != Some(process));
+        write(&bytes).inspect_err(|_| self.memory.lock().is_unsaved = true)?;
+        self.memory.lock().unflushed.retain(|node, process| written.get(node) != Some(process));
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
 //! A queue of the ring layouts that peers have reported and this node still has to fetch. Any thread can add to it
 //! without waiting, and one task does the fetching. Repeated reports of an epoch cause only one request.
 
-use std::{collections::BTreeSet, mem, sync::Mutex};
+use std::{collections::BTreeSet, mem};
 
-use control::lock;
 use dynamo::ident::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Maximum number of peers to remember as sources of a layout. One is asked first, and the others only if it does not
@@ -30,7 +30,7 @@ impl LayoutFetchQueue {
     /// Requests the layout of an epoch; `from` is a node that has it.
     pub(crate) fn add(&self, epoch: u64, from: Option<NodeId>) {
         let is_new = {
-            let wanted = &mut *lock(&self.wanted);
+            let wanted = &mut *self.wanted.lock();
             let is_newer = epoch > wanted.epoch;
             if is_newer {
                 *wanted = LayoutWanted { epoch, sources: BTreeSet::new() };
@@ -50,7 +50,7 @@ impl LayoutFetchQueue {
 
     /// Takes the current request.
     pub fn take(&self) -> LayoutWanted {
-        mem::take(&mut *lock(&self.wanted))
+        mem::take(&mut *self.wanted.lock())
     }
 }
 

@@ -2,10 +2,10 @@
 //! but a node that has moved is elsewhere until the change is committed, and a host name may resolve to several
 //! addresses of which only one works. After a restart, the addresses are discovered again.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex};
+use std::{collections::BTreeMap, net::SocketAddr};
 
-use control::lock;
 use dynamo::{ident::NodeId, layout::Member};
+use parking_lot::Mutex;
 
 use super::Membership;
 
@@ -27,7 +27,7 @@ struct KnownAddresses {
 impl PeerAddresses {
     /// Records that a node answered at an address.
     pub fn found(&self, node: NodeId, address: &str) {
-        let mut by_node = lock(&self.0);
+        let mut by_node = self.0.lock();
         let found = &mut by_node.entry(node).or_default().found;
         found.retain(|known| known != address);
         found.push(address.to_owned());
@@ -38,17 +38,17 @@ impl PeerAddresses {
 
     /// Records the remote address of an open connection to a node.
     pub(crate) fn reached(&self, node: NodeId, at: SocketAddr) {
-        lock(&self.0).entry(node).or_default().reached = Some(at);
+        self.0.lock().entry(node).or_default().reached = Some(at);
     }
 
     /// The addresses at which a node was found, the latest first.
     pub fn of(&self, node: NodeId) -> Vec<String> {
-        lock(&self.0).get(&node).map(|known| known.found.iter().rev().cloned().collect()).unwrap_or_default()
+        self.0.lock().get(&node).map(|known| known.found.iter().rev().cloned().collect()).unwrap_or_default()
     }
 
     /// The remote address of the last connection to a node.
     pub(crate) fn last_reached(&self, node: NodeId) -> Option<SocketAddr> {
-        lock(&self.0).get(&node).and_then(|known| known.reached)
+        self.0.lock().get(&node).and_then(|known| known.reached)
     }
 }
 

@@ -3,11 +3,12 @@
 //! moment.
 
 use std::sync::{
-    Arc, PoisonError, RwLock,
+    Arc,
     atomic::{AtomicU64, Ordering},
 };
 
 use dynamo::token::TokenKey;
+use parking_lot::RwLock;
 
 use super::founding::token_key;
 use crate::config::{Cluster, Secret};
@@ -45,11 +46,11 @@ impl Secrets {
     }
 
     pub fn known(&self) -> Arc<KnownSecrets> {
-        Arc::clone(&self.known.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.known.read())
     }
 
     pub fn replace(&self, known: KnownSecrets) {
-        *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
+        *self.known.write() = Arc::new(known);
         self.version.fetch_add(1, Ordering::Release);
     }
 

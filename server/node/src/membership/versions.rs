@@ -4,12 +4,12 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
 };
 
-use control::{ClusterState, lock};
+use control::ClusterState;
 use dynamo::{
     custody::Custody,
     ident::NodeId,
@@ -17,6 +17,7 @@ use dynamo::{
     settings::Settings,
     upgrade::{ClusterVersion, NodeVersions},
 };
+use parking_lot::Mutex;
 use reports::{
     backup::{RESTORING, restoring},
     release,
@@ -36,7 +37,7 @@ pub(super) struct Versions {
     /// for no limit), and of when it last changed ([`Custody::changed_at`]).
     custody: (AtomicU8, AtomicU64),
     /// The last report of each member since this process started.
-    heard: Mutex<BTreeMap<NodeId, Report>>,
+    pub(super) heard: Mutex<BTreeMap<NodeId, Report>>,
 }
 
 pub(super) struct Report {
@@ -60,10 +61,6 @@ impl Versions {
     pub(super) fn publish_custody(&self, settings: &Settings) {
         self.custody.1.store(Custody::changed_at(settings), Ordering::Release);
         self.custody.0.store(Custody::of(settings).fallbacks.unwrap_or(u8::MAX), Ordering::Release);
-    }
-
-    pub(super) fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
-        lock(&self.heard)
     }
 }
 
@@ -127,7 +124,7 @@ impl Membership {
         }
         let release = software.strip_prefix("quorate/").unwrap_or(software).to_owned();
         let mut program = Program { release, versions };
-        let mut heard = self.versions.heard();
+        let mut heard = self.versions.heard.lock();
         // Reports of one process can overtake each other, and a directory stays prepared.
         if let Some(before) = heard.get(&peer).map(|report| report.program.versions.prepared) {
             program.versions.prepared = versions.prepared.max(before.min(versions.supported));

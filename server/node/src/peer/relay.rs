@@ -1,12 +1,8 @@
 //! Messages between the workers of one node, for rings in which only one worker connects to each peer. The others relay their
 //! operations through that worker, which returns the results and reports whether the peer is reachable.
 
-use std::{
-    mem,
-    sync::{Arc, Mutex},
-};
+use std::{mem, sync::Arc};
 
-use control::lock;
 use dynamo::{
     command::Command,
     coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
@@ -14,6 +10,7 @@ use dynamo::{
     operation::Reply,
     replica::ReplicaRequest,
 };
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::outbox::{Urgency, WAITING_BYTES_MAX, Waiting};
@@ -112,7 +109,7 @@ impl Relay {
             if outgoing.requests.is_empty() && outgoing.notices.is_empty() {
                 continue;
             }
-            let (Mail { requests, notices, request_bytes }, mut mail) = (mem::take(outgoing), lock(&mailbox.mail));
+            let (Mail { requests, notices, request_bytes }, mut mail) = (mem::take(outgoing), mailbox.mail.lock());
             mail.notices.extend(notices);
             if mail.request_bytes < self.mailbox_bytes {
                 mail.request_bytes += request_bytes;
@@ -129,7 +126,7 @@ impl Relay {
 
 impl Mailbox {
     pub(crate) fn take(&self) -> Mail {
-        mem::take(&mut *lock(&self.mail))
+        mem::take(&mut *self.mail.lock())
     }
 }
 

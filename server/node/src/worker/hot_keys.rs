@@ -5,15 +5,12 @@ use std::{
     borrow::Borrow,
     collections::HashMap,
     hash::Hash,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
-use control::lock;
 use dynamo::{ident::StoreKey, tick::Tick};
+use parking_lot::Mutex;
 use reports::diagnosis::HotGroup;
 use schema::convert::{HOT_KEYS_MAX, HotKey, HotKeys};
 
@@ -77,7 +74,7 @@ impl HotKeyCounts {
             self.until.store(0, Ordering::Relaxed);
             return self.clear();
         }
-        let mut tally = lock(&self.workers[worker]);
+        let mut tally = self.workers[worker].lock();
         requests.into_iter().for_each(|request| tally.note(request));
     }
 
@@ -112,14 +109,14 @@ impl HotKeyCounts {
     /// The busiest entries of all workers together.
     fn highest<K: Clone + Eq + Hash>(&self, of: fn(&Tally) -> &Counted<K>) -> impl Iterator<Item = Entry> {
         let mut all = Counted::default();
-        self.workers.iter().for_each(|worker| all.add(of(&lock(worker))));
+        self.workers.iter().for_each(|worker| all.add(of(&worker.lock())));
         let mut hot: Vec<Entry> = all.0.into_values().collect();
         hot.sort_by(|one, other| other.operations().cmp(&one.operations()).then_with(|| one.name.cmp(&other.name)));
         hot.into_iter().take(HOT_KEYS_MAX)
     }
 
     fn clear(&self) {
-        self.workers.iter().for_each(|worker| *lock(worker) = Tally::default());
+        self.workers.iter().for_each(|worker| *worker.lock() = Tally::default());
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control::{ClusterState, lock};
+use control::ClusterState;
 use dynamo::{
     access::{Right, Role},
     command::Command,
@@ -230,7 +230,7 @@ impl LocalCaller {
     /// Writes a refusal to the audit log, subject to a rate limit. `user` is `None` for invalid credentials.
     pub fn audit_refusal(&self, user: Option<&str>, what: &str) {
         let (from, log) = (self.origin.address, &self.driver.node.refusal_log);
-        let admitted = lock(log).admit(from.ip(), Instant::now());
+        let admitted = log.lock().admit(from.ip(), Instant::now());
         if let Some(suppressed) = admitted {
             let (client, what) = (self.interface, what.escape_debug());
             tracing::warn!(target: "audit", user, %from, client, suppressed, "audit: refused: {what}");

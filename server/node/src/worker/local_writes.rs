@@ -7,20 +7,17 @@
 //! caller gave them, and without one they are never retried.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-use control::lock;
 use dynamo::{
     command::{Attempt, Attempts, Command, MARGIN_MS, margin_reduction_ms},
     ident::{OpId, STAMP_MIN},
     layout::Layout,
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
 };
+use parking_lot::Mutex;
 
 /// Maximum number of attempts for a write that may have been applied, if its error is unlikely to clear before its
 /// deadline.
@@ -71,7 +68,7 @@ impl WriteIds {
     /// Returns the reply for the caller, which reports whether any attempt may have been applied.
     pub(super) fn finish(&self, tracked: &TrackedOperation, reply: Reply) -> Reply {
         if let Some(lane) = tracked.lane {
-            lock(&self.free_lanes).push(lane);
+            self.free_lanes.lock().push(lane);
         }
         let outcome = match reply.outcome {
             Outcome::Failed(failure) if tracked.is_in_doubt => Outcome::Failed(failure.after_another()),
@@ -81,7 +78,7 @@ impl WriteIds {
     }
 
     fn take_lane(&self, now: u64) -> OpId {
-        let free = lock(&self.free_lanes).pop();
+        let free = self.free_lanes.lock().pop();
         let last = free.unwrap_or_else(|| OpId::stamped(random(), STAMP_MIN));
         OpId::stamped(last.client, now.max(last.sequence.saturating_add(1)))
     }

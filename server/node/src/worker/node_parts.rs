@@ -4,12 +4,13 @@
 use std::{
     ops::Deref,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use dynamo::command::SeenClocks;
+use parking_lot::Mutex;
 use reports::load::LoadHistory;
 use schema::convert::RepairStatus;
 

@@ -6,14 +6,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
-use control::lock;
 use dynamo::tick::Tick;
+use parking_lot::Mutex;
 
 /// The length of a pause, as a multiple of the round's. Rounds cannot overlap their flushes, so they need more than a
 /// quarter of the time to keep a quarter of the throughput.
@@ -60,18 +60,18 @@ impl Pacing {
 
     /// Returns when a background call should check again; `None` if it may run now.
     pub(super) fn paused_until(&self, now: Instant, tick: Tick) -> Option<Instant> {
-        (tick.0 < self.foreground_until.load(Relaxed)).then(|| lock(&self.round).paused_until(now))?
+        (tick.0 < self.foreground_until.load(Relaxed)).then(|| self.round.lock().paused_until(now))?
     }
 
     pub(super) fn run(self: &Arc<Self>, now: Instant) -> Running {
-        lock(&self.round).join(now);
+        self.round.lock().join(now);
         Running(Arc::clone(self))
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        lock(&self.0.round).leave(Instant::now());
+        self.0.round.lock().leave(Instant::now());
     }
 }
 
@@ -104,7 +104,7 @@ impl Round {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Instant, Pacing, Tick, lock};
+    use super::{Duration, Instant, Pacing, Tick};
 
     #[test]
     fn a_pause_depends_only_on_the_last_round_and_on_foreground_calls() {
@@ -113,10 +113,10 @@ mod tests {
         pacing.note_foreground(Tick(0));
         for (start, end, next) in [(0, 10, 25), (25, 9_000, 9_500), (9_500, 9_510, 9_525)] {
             assert_eq!(pacing.paused_until(at(start), Tick(0)), None);
-            lock(&pacing.round).join(at(start));
+            pacing.round.lock().join(at(start));
             assert_eq!(pacing.paused_until(at(start + 1), Tick(0)), None, "others join the round");
             assert_eq!(pacing.paused_until(at(end), Tick(0)), Some(at(next)));
-            lock(&pacing.round).leave(at(end));
+            pacing.round.lock().leave(at(end));
             assert_eq!([249, 250].map(|tick| pacing.paused_until(at(end), Tick(tick))), [Some(at(next)), None]);
         }
     }

@@ -2,18 +2,12 @@
 //! handled in order, so a request to drain covers all work that was sent before it.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Instant,
 };
 
 use bytes::Bytes;
-use control::{
-    lock,
-    regions::{Call, LinkReport, Origin, Response},
-};
+use control::regions::{Call, LinkReport, Origin, Response};
 use dynamo::{
     coordinator::LocalWrite,
     ident::StoreKey,
@@ -22,6 +16,7 @@ use dynamo::{
     reap::{self, RegionAsk},
     tick::Tick,
 };
+use parking_lot::Mutex;
 use reports::regions::{RegionAction, RegionsReport};
 use schema::convert::SetBucket;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -76,7 +71,7 @@ impl RegionHandle {
     }
 
     pub fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<Message>> {
-        lock(&self.receiver).take()
+        self.receiver.lock().take()
     }
 
     pub fn stream(&self, mut records: Vec<(StoreKey, Option<Bytes>)>) {

@@ -1,8 +1,8 @@
 //! The node's latest slow requests, in memory, for `quorate slow`.
 
-use std::{collections::VecDeque, sync::Mutex};
+use std::collections::VecDeque;
 
-use control::lock;
+use parking_lot::Mutex;
 use reports::diagnosis::{SlowRequest, SlowRequests};
 
 /// Maximum number of requests to keep. With the longest names, they take about 500 KB.
@@ -20,7 +20,7 @@ struct Recent {
 
 impl RecentSlowRequests {
     pub(super) fn add(&self, request: SlowRequest) {
-        let mut recent = lock(&self.0);
+        let mut recent = self.0.lock();
         recent.requests.truncate(REQUESTS_MAX - 1);
         recent.requests.push_front(request);
         recent.total += 1;
@@ -28,11 +28,11 @@ impl RecentSlowRequests {
 
     /// The number of slow requests since the node started.
     pub fn total(&self) -> u64 {
-        lock(&self.0).total
+        self.0.lock().total
     }
 
     pub fn report(&self, threshold_ms: u32) -> SlowRequests {
-        let recent = lock(&self.0);
+        let recent = self.0.lock();
         SlowRequests { threshold_ms, total: recent.total, requests: recent.requests.iter().cloned().collect() }
     }
 }

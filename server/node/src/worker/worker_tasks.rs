@@ -1,9 +1,9 @@
 //! Queues through which other threads run closures on a worker thread. There, a closure can use the worker's
 //! coordinator without a lock.
 
-use std::{rc::Rc, sync::Mutex};
+use std::rc::Rc;
 
-use control::lock;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
@@ -59,7 +59,7 @@ impl WorkerTasks {
 /// Executes the tasks that are given to a worker, forever.
 pub(super) async fn execute(driver: Rc<Driver>) {
     let queue = &driver.node.worker_tasks.0[driver.number];
-    let receiver = lock(&queue.receiver).take();
+    let receiver = queue.receiver.lock().take();
     let Some(mut receiver) = receiver else { return };
     while let Some(task) = receiver.recv().await {
         task(&driver);

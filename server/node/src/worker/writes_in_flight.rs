@@ -1,14 +1,11 @@
 //! Assigns sequence numbers to the write calls that this node coordinates, so that a watch (a client's stream of
 //! changes) can wait until all calls that began before some point have finished.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use control::lock;
 use dynamo::{command::Command, operation::Failure};
+use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 pub struct WritesInFlight(Mutex<Calls>);
@@ -37,7 +34,7 @@ impl WritesInFlight {
     }
 
     pub fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
-        let mut calls = lock(&self.0);
+        let mut calls = self.0.lock();
         calls.begun += 1;
         let number = calls.begun;
         calls.running.insert(number, bucket);
@@ -47,7 +44,7 @@ impl WritesInFlight {
     /// Returns the number of calls that have begun, and the sequence number up to which all calls that write to
     /// `bucket` (any bucket if `None`) have finished.
     pub fn counts(&self, bucket: Option<&[u8]>) -> (u64, u64) {
-        let calls = lock(&self.0);
+        let calls = self.0.lock();
         let mut running = calls.running.iter();
         let oldest =
             running.find(|(_, written)| written.as_deref().zip(bucket).is_none_or(|(one, other)| one == other));
@@ -57,7 +54,7 @@ impl WritesInFlight {
 
 impl Drop for WriteCall {
     fn drop(&mut self) {
-        lock(&self.calls.0).running.remove(&self.number);
+        self.calls.0.lock().running.remove(&self.number);
     }
 }
 

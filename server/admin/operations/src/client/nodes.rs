@@ -1,7 +1,7 @@
 //! Sends admin requests to nodes: to a single node, to all nodes concurrently, or, if any node can answer for the whole
 //! cluster, to the first one that responds.
 
-use std::{sync::PoisonError, time::Instant};
+use std::time::Instant;
 
 use dynamo::{
     ident::NodeId,
@@ -148,7 +148,7 @@ impl ClusterConnection {
     /// finished leaving ([`ClusterConnection::refresh_overview`]).
     pub fn present(&self) -> Vec<NodeIndex> {
         let layout = self.layout();
-        let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let seen = self.last_overview.lock().clone();
         // An overview of another layout says nothing about this one.
         let nodes = seen.filter(|seen| seen.epoch == layout.epoch).map(|seen| seen.nodes).unwrap_or_default();
         let may_answer = |state| matches!(state, MemberState::Active | MemberState::Leaving);
@@ -163,7 +163,7 @@ impl ClusterConnection {
     pub async fn overview(&self, absent: &[Vec<NodeId>]) -> Option<ClusterOverview> {
         let overview = self.ask_hedged(async |node| node.overview(absent.to_vec()).await).await?;
         self.layout_since(overview.epoch).await;
-        *self.last_overview.lock().unwrap_or_else(PoisonError::into_inner) = Some(overview.clone());
+        *self.last_overview.lock() = Some(overview.clone());
         Some(overview)
     }
 
@@ -178,7 +178,7 @@ impl ClusterConnection {
     /// The nodes that were replaced, do not answer, and have not reported that they handed over everything, as of the
     /// last overview.
     pub fn replaced(&self) -> Vec<NodeId> {
-        let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.last_overview.lock();
         let nodes = seen.iter().flat_map(|seen| &seen.nodes);
         let replaced = nodes.filter(|node| node.departure == Some(Departure::Replaced) && node.is_gone());
         replaced.map(|node| node.id).collect()
@@ -187,7 +187,7 @@ impl ClusterConnection {
     /// Whether a node has left or was replaced, as of the last overview.
     pub fn has_departed(&self, index: NodeIndex) -> bool {
         let id = self.layout().member(index).map(|member| member.id);
-        let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.last_overview.lock();
         seen.iter().flat_map(|seen| &seen.nodes).any(|node| Some(node.id) == id && node.departure.is_some())
     }
 
@@ -199,7 +199,7 @@ impl ClusterConnection {
 
     /// The nodes whose place others have taken or are taking, as of the last overview.
     pub fn with_successors(&self) -> Vec<NodeId> {
-        let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.last_overview.lock();
         let nodes = seen.iter().flat_map(|seen| &seen.nodes);
         let is_replaced = |node: &&NodeOverview| match node.departure {
             Some(Departure::Replaced | Departure::Rejected) => true,

@@ -11,7 +11,7 @@ use std::{
     fs::{self, File},
     io::Read,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, PoisonError, Weak, mpsc},
+    sync::{Arc, Weak, mpsc},
     thread,
 };
 
@@ -42,7 +42,7 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<OriginLookup>) {
     while let Ok(first) = receiver.recv() {
         let questions: Vec<OriginLookup> = std::iter::once(first).chain(receiver.try_iter()).collect();
         let Some(shared) = shared.upgrade() else { return };
-        let processes = shared.processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let processes = shared.processes.lock().clone();
         drop(shared);
         if is_portable() {
             answer_with_lsof(questions, &processes);

@@ -4,10 +4,11 @@
 use std::{
     collections::HashMap,
     fmt::{self, Write},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tracing::{
     Event, Level, Subscriber,
     field::{Field, Visit},
@@ -37,7 +38,7 @@ struct Repeat {
 impl Repeats {
     /// Whether a line is to be logged now.
     fn admit(&self, level: Level, line: String, now: Instant) -> bool {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         if let Some(repeat) = recent.get_mut(&line) {
             repeat.more += 1;
             return false;
@@ -50,7 +51,7 @@ impl Repeats {
 
     /// Removes expired entries, and returns those with repeats.
     fn expired(&self, now: Instant) -> Vec<(String, Repeat)> {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         let expired = recent.extract_if(|_, repeat| now.saturating_duration_since(repeat.since) >= WINDOW);
         expired.filter(|(_, repeat)| repeat.more > 0).collect()
     }
@@ -119,6 +120,6 @@ mod tests {
     fn what_is_remembered_is_bounded() {
         let (repeats, start) = (Repeats::default(), Instant::now());
         assert!((0..2 * TRACKED_MAX).all(|number| repeats.admit(Level::WARN, number.to_string(), start)));
-        assert_eq!(repeats.0.lock().unwrap().len(), TRACKED_MAX);
+        assert_eq!(repeats.0.lock().len(), TRACKED_MAX);
     }
 }
