@@ -258,7 +258,7 @@ pub struct WriteFencing {
 pub struct Condition {
     /// For a retry: a clock from before its first attempt, or 0 if this replica's record can't show what became of it.
     pub retried_since: Option<u64>,
-    /// Whether this replica may have missed a touch, so that an inherited expiry needs [`WriteFencing::is_caught_up`].
+    /// Whether its read may have missed a touch, so that an inherited expiry needs [`WriteFencing::is_caught_up`].
     pub may_lack_touch: bool,
 }
 

@@ -319,13 +319,11 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
     let awaits_peer = || {
         state.attempt.witness.is_some() || state.route.write_quorums(&state.consistency).is_ok_and(|it| it.need() > 1)
     };
-    let may_miss_conflict = state.operation.expects_no_change()
-        && (shared.may_have_missed_writes(state) || state.route.view.lo < state.route.view.hi);
     if state.operation.expects_no_change() {
         // A fallback forgets a key once it has delivered its hints.
         let since = if state.route.is_fallback() { 0 } else { state.attempt.since };
         let is_retry = state.attempt.is_retry() || state.maybe_applied;
-        let may_lack_touch = may_miss_conflict && awaits_peer();
+        let may_lack_touch = state.consistency.is_sloppy && awaits_peer();
         write.fencing.condition = Some(Condition { retried_since: is_retry.then_some(since), may_lack_touch });
     }
     let is_pinned = state.attempt.is_retry() || state.minted.is_some();
@@ -337,10 +335,14 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
         may_catch_up && state.may_mint_again() && awaits_peer() && !bug::is_on(Bug::ReturnedOwnerTrustsItself);
     // A new sibling has no context that would bring the write fence, and a late attempt here could replace it.
     let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
+    let may_miss_conflict = write.fencing.condition.is_some()
+        && (shared.may_have_missed_writes(state) || state.route.view.lo < state.route.view.hi);
     // Under `lww`, a delete spares a newer value only if its replica has that value.
     let may_hide_value = write.rule == ConflictRule::LastWriterWins && write.content == Content::Tombstone;
-    if (lacks_history || needs_fence || may_miss_conflict || may_hide_value || write.basis == MintBasis::Local)
-        && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))
+    // Even the first owner may be cut off without knowing it yet.
+    let always_reads = lacks_history || write.may_undo_touch();
+    if (always_reads || needs_fence || may_miss_conflict || may_hide_value || write.basis == MintBasis::Local)
+        && state.route.must_catch_up(&state.consistency, always_reads || shared.may_have_missed_writes(state))
         && let Some(catching_up) = CatchUpStage::begin(&write, state, shared)?
     {
         return Ok(Stage::CatchUp(catching_up));

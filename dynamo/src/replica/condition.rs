@@ -29,9 +29,13 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Resul
     Ok(())
 }
 
-/// Whether the write could undo an acknowledged touch, and so end the key early.
-pub(super) fn may_undo_touch(write: &Write) -> bool {
-    write.fencing.condition.is_some_and(|it| it.may_lack_touch) && !write.fencing.is_caught_up && inherits_expiry(write)
+impl Write {
+    /// Whether it could undo an acknowledged touch, and so end the key early.
+    pub(crate) fn may_undo_touch(&self) -> bool {
+        inherits_expiry(self)
+            && !self.fencing.is_caught_up
+            && self.fencing.condition.is_some_and(|it| it.may_lack_touch)
+    }
 }
 
 pub(super) fn unknown_expiry() -> Failure {

@@ -148,7 +148,7 @@ fn mint_plain(
         }
     } else if !is_known {
         let mut clock = clock_within_limit(&object, floor, &write)?;
-        if condition::may_undo_touch(&write) {
+        if write.may_undo_touch() {
             return needs_majority(write.fencing.may_catch_up, condition::unknown_expiry());
         }
         condition::apply(&object, &mut write, limits.memory)?;

@@ -205,3 +205,26 @@ fn a_clients_puts_of_one_key_are_written_in_order_whichever_catches_up_first() {
     desk.answer_local(first.0, ReplicaReply::Corrupt);
     assert_eq!([(); 2].map(|()| desk.local_write().1.op_id.sequence), [2, 3]);
 }
+
+#[test]
+fn even_the_first_owner_asks_a_majority_before_an_update_inherits_an_expiry() {
+    let read = crate::hlc::clock_of(1_900_000_000_000);
+    let inherited = crate::operation::inherited_expiry(read);
+    for (level, expires, reads_first) in
+        [(Level::Available, inherited, true), (Level::Available, read, false), (Level::Quorum, inherited, false)]
+    {
+        let context = token::seal(&TOKEN_KEY, &address().store_key, &ReadContext::default());
+        let mut put = put_of("v", Basis::Context(context));
+        if let Action::Put { ttl_ms, .. } = &mut put {
+            *ttl_ms = expires;
+        }
+        let mut desk = TestCoordinator::new(3, 3);
+        desk.ask_with_hops(0, Consistency { is_for_update: true, ..at(level) }, put);
+        if reads_first {
+            let (local, other) = (desk.local_read(), desk.digest_at(1));
+            desk.answer_local(local, ReplicaReply::Absent);
+            desk.answer(other, ReplicaReply::Absent);
+        }
+        assert!(!desk.local_write().1.may_undo_touch());
+    }
+}
