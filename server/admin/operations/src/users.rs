@@ -24,7 +24,7 @@ const SPREAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Result<Users, AdminError> {
     let asked = connection.ask_in_turn(async |node| node.users(request.clone()).await).await;
     asked.map_err(AdminError::from).map_err(|error| match error.kind {
-        ErrorKind::MaybeApplied => error.next("quorate status, and quorate auth list"),
+        ErrorKind::MaybeApplied => error.next("quorate auth list --endpoints ADDRESS, for each node in doubt"),
         ErrorKind::Failed | ErrorKind::Invalid | ErrorKind::Unavailable | ErrorKind::Refused => error,
     })
 }
