@@ -1,4 +1,4 @@
-"""`bench/peers/run`: compares Quorate with other stores and the disk alone, as described in `bench/README.md`."""
+"""`bench/peers/run`: compares Quorate with other stores, as described in `bench/README.md`."""
 
 from __future__ import annotations
 
@@ -18,15 +18,11 @@ import loads
 import programs
 import ratios
 import report
-import routing
 from arguments import positive
 from environment import BuildError
 from rounds import Outcome, measure
 from servers import ServerError
 from workers import WorkerError, Workload
-
-# By this name `--only` chooses the comparison of the ways to route.
-ROUTING = "routing"
 
 # Fewer have no median that one disturbed round could not move.
 ROUNDS_MIN = 3
@@ -37,7 +33,7 @@ TRIAL_SHARE = 0.4
 
 def main() -> int:
     arguments = parse()
-    names = [row.name for row in loads.rows()] + [ROUTING]
+    names = [row.name for row in loads.rows()]
     chosen = {name for name in names if not arguments.only or any(word in name for word in arguments.only)}
     if not chosen:
         print(f"no row is named like {arguments.only}; there are: {', '.join(names)}", file=sys.stderr)
@@ -47,7 +43,7 @@ def main() -> int:
         signal.signal(number, interrupt)
     try:
         return compare(arguments, chosen)
-    except (BuildError, ServerError, WorkerError, routing.BenchError) as error:
+    except (BuildError, ServerError, WorkerError) as error:
         print(f"bench/peers: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
@@ -60,10 +56,7 @@ def interrupt(number: int, _frame: object) -> NoReturn:
 
 def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
     install.etcd()
-    found = guests.find(
-        arguments.cassandra or (install.cassandra() if "cassandra" in arguments.guests else None),
-        arguments.garage or (install.garage() if "garage" in arguments.guests else None),
-    )
+    found = guests.find(arguments.cassandra or (install.cassandra() if "cassandra" in arguments.guests else None))
     built = programs.prepare(build=not arguments.no_build, profile="debug" if arguments.debug else "dist")
     workload = Workload(arguments.keys, arguments.value_bytes, arguments.seed)
     wanted = [row for row in loads.rows(found) if row.name in chosen]
@@ -82,52 +75,36 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
             **{name: guest.version() for name, guest in found.items()},
         }
         print(", ".join(f"{name}: {value}" for name, value in machine.items()), file=progress)
-        outcomes, latencies = [], []
-        if wanted:
-            print(ratios.header(found), flush=True, file=progress)
-            most = max(row.in_flight for row in wanted)
-            with guests.FieldWithGuests(built, workload, Path(scratch), most, found, warm_up=not arguments.quick).running() as started:
-                for row in wanted:
-                    fastest = started.fastest(row, arguments.seconds * TRIAL_SHARE)
-                    outcomes += measure(started, [fastest], arguments.rounds, arguments.seconds, show)
-        if ROUTING in chosen:
-            latencies = routing.measure(
-                built.quorate,
-                Path(scratch),
-                keys=arguments.keys,
-                value_bytes=arguments.value_bytes,
-                rounds=arguments.rounds,
-                seconds=arguments.routing_seconds,
-            )
+        outcomes = []
+        print(ratios.header(found), flush=True, file=progress)
+        most = max(row.in_flight for row in wanted)
+        with guests.FieldWithGuests(built, workload, Path(scratch), most, found, warm_up=not arguments.quick).running() as started:
+            for row in wanted:
+                fastest = started.fastest(row, arguments.seconds * TRIAL_SHARE)
+                outcomes += measure(started, [fastest], arguments.rounds, arguments.seconds, show)
     machine["load_after"] = os.getloadavg()[0]
     if arguments.output == "json":
-        settings = {"rounds": arguments.rounds, "seconds": arguments.seconds, "routing_seconds": arguments.routing_seconds, **vars(workload)}
-        more = {"routing": routing.as_json(latencies), "left_out": guests.left_out(found)}
-        print(json.dumps({**ratios.as_json(outcomes, machine, settings), **more}, indent=2))
+        settings = {"rounds": arguments.rounds, "seconds": arguments.seconds, **vars(workload)}
+        print(json.dumps({**ratios.as_json(outcomes, machine, settings), "left_out": guests.left_out(found)}, indent=2))
         return 0
-    if outcomes:
-        for line in guests.left_out(found):
-            print("\n" + line)
-    if latencies:
-        print("\n" + routing.table(latencies))
+    for line in guests.left_out(found):
+        print("\n" + line)
     print(f"\nafter {time.monotonic() - began:.0f} s; load {machine['load_before']:.1f} before, {machine['load_after']:.1f} after")
     return 0
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="bench/peers/run", description="Compare Quorate with other stores and the disk alone, on this machine.")
+    parser = argparse.ArgumentParser(prog="bench/peers/run", description="Compare Quorate with other stores on this machine.")
     parser.add_argument("--rounds", type=positive(int), default=5, help="how often every system runs in a row, at least three times (5)")
     parser.add_argument("--seconds", type=positive(float), default=2.0, help="how long each time (2)")
-    parser.add_argument("--routing-seconds", type=positive(float), default=20.0, help="how long each time where p99.9 is compared (20)")
     parser.add_argument("--quick", action="store_true", help="one short round: shows that every row runs, measures nothing")
-    parser.add_argument("--only", action="append", metavar="WORD", help="rows whose name contains this, as in: 'one node put 16', get, routing")
+    parser.add_argument("--only", action="append", metavar="WORD", help="rows whose name contains this, as in: 'one node put 16', get")
     parser.add_argument("--keys", type=positive(int), default=10_000, help="how many different keys (10000)")
     parser.add_argument("--value-bytes", type=positive(int), default=100, help="bytes of a value (100)")
     parser.add_argument("--seed", type=int, default=1, help="where the random choices begin (1)")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="where the stores keep their data: on the disk that is to be measured (/var/tmp)")
-    parser.add_argument("--with", dest="guests", action="append", default=[], choices=("cassandra", "garage"), help="install this store and include it")
+    parser.add_argument("--with", dest="guests", action="append", default=[], choices=("cassandra",), help="install this store and include it")
     parser.add_argument("--cassandra", type=Path, metavar="FOLDER", help="where Cassandra 5 has its jars in lib/ (CASSANDRA_HOME, or by the PATH; else left out)")
-    parser.add_argument("--garage", type=Path, metavar="PROGRAM", help="Garage 2, built with K2V (by the PATH; else left out)")
     parser.add_argument("--output", choices=("table", "json"), default="table")
     parser.add_argument("--no-build", action="store_true", help="take the builds of an earlier run as they are")
     parser.add_argument("--debug", action="store_true", help="take the node that was built for tests, which says nothing about speed; only with --quick")
@@ -138,7 +115,7 @@ def parse() -> argparse.Namespace:
         parser.error(f"--rounds: a median needs at least {ROUNDS_MIN}")
     if arguments.quick:
         arguments.keys = min(arguments.keys, 1_000)
-        arguments.rounds, arguments.seconds, arguments.routing_seconds = 1, 0.5, 2.0
+        arguments.rounds, arguments.seconds = 1, 0.5
     return arguments
 
 

@@ -1,4 +1,4 @@
-"""What this comparison adds to that of the clients: Valkey, Cassandra, Garage, and the stores' own benchmark tools."""
+"""What this comparison adds to that of the clients: Valkey, Cassandra, and the stores' own benchmark tools."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Protocol
 
 import cassandra
-import garage
 import loads
 import native
 from cases import Contender, Row, Store
@@ -34,15 +33,15 @@ class Guest(Protocol):
     def start(self, store: Store, count: int, folder: Path) -> Nodes: ...
 
 
-def find(cassandra_folder: Path | None, garage_program: Path | None) -> dict[str, Guest]:
+def find(cassandra_folder: Path | None) -> dict[str, Guest]:
     """Those that are installed, by their names."""
-    found: dict[str, Guest | None] = {"valkey": Valkey(), "cassandra": cassandra.find(cassandra_folder), "garage": garage.find(garage_program)}
+    found: dict[str, Guest | None] = {"valkey": Valkey(), "cassandra": cassandra.find(cassandra_folder)}
     return {name: guest for name, guest in found.items() if guest}
 
 
 def left_out(found: Mapping[str, Guest]) -> list[str]:
     """A line for each of the others."""
-    return [f"{name.title()} is left out; add it with --with {name}" for name in ("cassandra", "garage") if name not in found]
+    return [] if "cassandra" in found else ["Cassandra is left out; add it with --with cassandra"]
 
 
 class FieldWithGuests(Field):

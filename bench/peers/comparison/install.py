@@ -1,14 +1,10 @@
-"""Installs etcd, Cassandra and Garage below the Cargo target directory, on first use."""
+"""Installs etcd and Cassandra below the Cargo target directory, on first use."""
 
 import os
 import shutil
 from pathlib import Path
 
 from environment import ROOT, TOOLS, BuildError, conda, mark, step, up_to_date
-
-
-def garage() -> Path:
-    return conda("garage", "2.2", "garage")
 
 
 def etcd() -> None:

@@ -20,17 +20,13 @@ IN_FLIGHT: dict[tuple[str, Operation], tuple[int, ...]] = {
 # The stores' own tools. The number of connections follows the name of Valkey's.
 QUORATE_BENCH, VALKEY_BENCHMARK = "quorate bench", "valkey-benchmark -c "
 
-# With more in flight, a put of Garage takes much of a turn.
-GARAGE_IN_FLIGHT_MAX = 64
-
 
 def rows(guests: Collection[str] = ()) -> list[Row]:
     """All rows, in the order of the table, with these guests."""
     found = []
     for (family, operation), depths in IN_FLIGHT.items():
         for depth in depths:
-            names = ["etcd", *(name for name in guests if name != "garage" or depth <= GARAGE_IN_FLIGHT_MAX)]
-            theirs = [contender(name, family) for name in names + (["disk"] if operation == "put" else [])]
+            theirs = [contender(name, family) for name in ("etcd", *guests)]
             found.append(Row(family, operation, depth, contender("quorate", family), tuple(theirs), aim=1.0))
     return found
 
@@ -38,7 +34,7 @@ def rows(guests: Collection[str] = ()) -> list[Row]:
 def contender(name: str, family: str) -> Contender:
     """`Store` names only the stores that every comparison can start."""
     store = cast(Store, name if family == ONE_NODE else f"{name}-3")
-    return Contender(Client("rust", "disk-thrice" if store == "disk-3" else name), store, counts=name != "disk")
+    return Contender(Client("rust", name), store)
 
 
 def setups(default: Contender, row: Row) -> list[Contender]:

@@ -1,4 +1,4 @@
-"""The processes of Cassandra and Garage: started, awaited, and watched until they rest."""
+"""The processes of Cassandra and Valkey: started, awaited, and watched until they rest."""
 
 from __future__ import annotations
 

@@ -9,11 +9,11 @@ import loads
 import report
 from rounds import Outcome
 
-SYSTEMS = {"valkey": "Valkey", "etcd": "etcd", "cassandra": "Cassandra", "garage": "Garage", "disk": "raw disk"}
+SYSTEMS = {"valkey": "Valkey", "etcd": "etcd", "cassandra": "Cassandra"}
 
 
 def columns(guests: Collection[str]) -> list[str]:
-    return [name for name in SYSTEMS if name in (*guests, "etcd", "disk")]
+    return [name for name in SYSTEMS if name in (*guests, "etcd")]
 
 
 def header(guests: Collection[str]) -> str:

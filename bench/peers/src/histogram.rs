@@ -21,6 +21,7 @@ impl Histogram {
         self.0[bucket] += operations;
     }
 
+    #[cfg(test)]
     pub(crate) fn count(&self) -> u64 {
         self.0.iter().sum()
     }

@@ -5,11 +5,9 @@
 
 mod cassandra;
 mod cql;
-mod disk;
 mod driver;
 mod etcd;
 mod failover;
-mod garage;
 mod histogram;
 mod quorate_client;
 mod store;
@@ -25,7 +23,6 @@ use std::{
 };
 
 use quorate::Level;
-use quorate_bench::keys::KEY_BYTES;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
@@ -33,11 +30,9 @@ use tokio::task::{JoinSet, LocalSet, spawn_blocking};
 
 use crate::{
     cassandra::Cassandra,
-    disk::Logs,
     driver::{Run, Tally},
     etcd::Etcd,
     failover::Failover,
-    garage::Garage,
     store::Store,
     valkey::Valkey,
     workload::Workload,
@@ -49,7 +44,7 @@ const LOAD_IN_FLIGHT: usize = 64;
 /// The operation timeout, after which an operation counts as an error. It exceeds any stall of a shared disk.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The bucket in Quorate and in Garage.
+/// The bucket in Quorate.
 const BUCKET: &str = "bench";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -58,7 +53,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 #[derive(Debug, Deserialize)]
 struct LoadSpec {
     client: ClientKind,
-    /// Comma-separated addresses, prefixed with `key:secret@` for Garage. For the disk baseline, a folder.
+    /// Comma-separated addresses.
     endpoint: String,
     /// Maximum number of operations in flight in any run.
     most: usize,
@@ -81,11 +76,6 @@ enum ClientKind {
     Etcd,
     EtcdFailover,
     Cassandra,
-    Garage,
-    /// One log, written and flushed for all operations in flight at once.
-    Disk,
-    /// Three logs at the same time, as three nodes on one machine have them.
-    DiskThrice,
 }
 
 /// Every further line.
@@ -103,12 +93,6 @@ enum Command {
     Tally(Run),
 }
 
-/// The system under test, on which commands are executed.
-trait SystemUnderTest {
-    async fn load(&self, grouped: bool) -> Outcome<()>;
-    async fn run(&self, run: &Run) -> Outcome<Tally>;
-}
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     match LocalSet::new().run_until(connect_and_serve()).await {
@@ -123,7 +107,6 @@ async fn main() -> ExitCode {
 async fn connect_and_serve() -> Outcome<()> {
     let opening: LoadSpec = read_line().await?.ok_or("no command arrived")?;
     let (endpoint, most) = (&opening.endpoint, opening.most.max(LOAD_IN_FLIGHT));
-    let logs = |count| Logs::create(endpoint.as_ref(), count, KEY_BYTES + opening.value_bytes);
     match opening.client {
         ClientKind::Quorate => serve_store(quorate_client::connect(endpoint, Level::Available).await?, &opening).await,
         ClientKind::QuorateOne => serve_store(quorate_client::connect(endpoint, Level::One).await?, &opening).await,
@@ -135,29 +118,23 @@ async fn connect_and_serve() -> Outcome<()> {
         ClientKind::EtcdFailover => serve_store(Failover::<Etcd>::connect(endpoint, most).await?, &opening).await,
         ClientKind::Etcd => serve_store(Etcd::connect(endpoint, most).await?, &opening).await,
         ClientKind::Cassandra => serve_store(Cassandra::connect(endpoint, most).await?, &opening).await,
-        ClientKind::Garage => serve_store(Garage::connect(endpoint, most).await?, &opening).await,
-        ClientKind::Disk => serve(logs(1)?).await,
-        ClientKind::DiskThrice => serve(logs(3)?).await,
     }
 }
 
-async fn serve_store(store: impl Store, opening: &LoadSpec) -> Outcome<()> {
-    serve(Rc::new(Workload::new(store, opening.keys, opening.value_bytes, opening.seed)?)).await
-}
-
 /// Answers commands until there are no more.
-async fn serve(subject: impl SystemUnderTest) -> Outcome<()> {
+async fn serve_store(store: impl Store, opening: &LoadSpec) -> Outcome<()> {
+    let workload = Rc::new(Workload::new(store, opening.keys, opening.value_bytes, opening.seed)?);
     answer(&json!({ "ready": true }))?;
     while let Some(command) = read_line().await? {
         match command {
             Command::Load { grouped } => {
-                subject.load(grouped).await?;
+                load(&workload, grouped).await?;
                 answer(&json!({}))?;
             }
             Command::Run(run) => {
                 let before = cpu_time();
                 let Tally { operations, elapsed_ns, buckets, errors, first_error, invalid, .. } =
-                    subject.run(&run).await?;
+                    measure(&workload, &run).await?;
                 let cpu_ns = (cpu_time() - before).as_nanos();
                 if errors + invalid > 0 {
                     let first = first_error.unwrap_or_default();
@@ -167,7 +144,7 @@ async fn serve(subject: impl SystemUnderTest) -> Outcome<()> {
                     "operations": operations, "elapsed_ns": elapsed_ns, "processor_ns": cpu_ns, "buckets": buckets
                 }))?;
             }
-            Command::Tally(run) => answer(&subject.run(&run).await?)?,
+            Command::Tally(run) => answer(&measure(&workload, &run).await?)?,
         }
     }
     Ok(())
@@ -186,25 +163,23 @@ fn answer(answer: &impl Serialize) -> Outcome<()> {
     Ok(output.flush()?)
 }
 
-impl<S: Store> SystemUnderTest for Rc<Workload<S>> {
-    async fn load(&self, grouped: bool) -> Outcome<()> {
-        let mut slots = JoinSet::new();
-        for slot in 0..LOAD_IN_FLIGHT {
-            let workload = self.clone();
-            slots.spawn_local(async move {
-                for record in (slot as u64..workload.records()).step_by(LOAD_IN_FLIGHT) {
-                    Workload::load(&workload, slot, record, grouped).await?;
-                }
-                Ok(())
-            });
-        }
-        slots.join_all().await.into_iter().collect()
+async fn load<S: Store>(workload: &Rc<Workload<S>>, grouped: bool) -> Outcome<()> {
+    let mut slots = JoinSet::new();
+    for slot in 0..LOAD_IN_FLIGHT {
+        let workload = workload.clone();
+        slots.spawn_local(async move {
+            for record in (slot as u64..workload.records()).step_by(LOAD_IN_FLIGHT) {
+                workload.load(slot, record, grouped).await?;
+            }
+            Ok(())
+        });
     }
+    slots.join_all().await.into_iter().collect()
+}
 
-    async fn run(&self, run: &Run) -> Outcome<Tally> {
-        let (workload, operation) = (self.clone(), run.operation);
-        driver::run(run, async move |slot, is_write| workload.step(slot, operation, is_write).await).await
-    }
+async fn measure<S: Store>(workload: &Rc<Workload<S>>, run: &Run) -> Outcome<Tally> {
+    let (workload, operation) = (workload.clone(), run.operation);
+    driver::run(run, async move |slot, is_write| workload.step(slot, operation, is_write).await).await
 }
 
 /// The CPU time of all threads of this process.

@@ -34,7 +34,7 @@ pub(crate) enum Operation {
     /// Reads of uniformly chosen keys.
     #[serde(rename = "get")]
     Get,
-    /// Writes of uniformly chosen keys. A key's value stays the same, so that Garage does not accumulate siblings.
+    /// Writes of uniformly chosen keys.
     #[serde(rename = "put")]
     Put,
     /// 50% reads, 50% updates.

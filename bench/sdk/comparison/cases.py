@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 Operation = Literal["get", "put", "ycsb-b"]
-# A number behind a name is that of its nodes. The disks are no stores but folders, for what the disk alone allows.
-Store = Literal["quorate", "quorate-3", "quorate-6", "redis", "redis-always", "valkey-3", "etcd", "etcd-3", "disk", "disk-3"]
+# A number behind a name is that of its nodes.
+Store = Literal["quorate", "quorate-3", "redis", "redis-always", "valkey-3", "etcd", "etcd-3"]
 WorkerKind = Literal["python", "node", "rust"]
 
 THREADS = (1, 8)

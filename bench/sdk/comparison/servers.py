@@ -75,8 +75,6 @@ def threads_ns(process: int) -> int:
 def start(store: Store, folder: Path, quorate: Path) -> Server:
     """Starts a store and waits until its nodes accept connections."""
     folder.mkdir()
-    if store.startswith("disk"):
-        return Server(store, str(folder), [])
     kind, _, count = store.partition("-")
     nodes = int(count) if count.isdigit() else 1
     for attempt in range(PORT_ATTEMPTS):
