@@ -220,7 +220,7 @@ impl Membership {
         let node = Arc::clone(self);
         unblocked(move || {
             let flushed = node.known_peers.flush(|bytes| node.store.put_known_peers(bytes));
-            flushed.map_err(|error| node.rejected(peer, &PeerRejection::Forgetful(error)))
+            flushed.map_err(|error| node.rejected(peer, &PeerRejection::NotPersisted(error)))
         })
         .await
     }
@@ -233,7 +233,7 @@ impl Membership {
             PeerRejection::OtherDirectory { .. } | PeerRejection::OldCopy { .. } | PeerRejection::Superseded { .. } => {
                 ErrorCode::Corrupt
             }
-            PeerRejection::Forgetful(_) => ErrorCode::Internal,
+            PeerRejection::NotPersisted(_) => ErrorCode::Internal,
         };
         let known = self.ring_snapshot();
         Failure::new(code, format!("node {} is rejected: {rejection}", known.name_of(peer)))

@@ -96,11 +96,11 @@ pub fn new_id(config: &Config) -> io::Result<NodeId> {
     if config.join.through.is_empty() && !config.cluster.members.is_empty() {
         return Ok(node_id(&config.cluster.name, &config.name));
     }
-    drawn_id()
+    random_id()
 }
 
 /// A random identity.
-pub fn drawn_id() -> io::Result<NodeId> {
+pub fn random_id() -> io::Result<NodeId> {
     let mut drawn = [0; 16];
     getrandom::fill(&mut drawn).map_err(io::Error::other)?;
     Ok(NodeId(u128::from_be_bytes(drawn)))

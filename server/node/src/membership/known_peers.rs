@@ -101,7 +101,7 @@ pub enum PeerRejection {
         now: u64,
     },
     /// What the peer reported can't be made durable, so it can't be relied on.
-    Forgetful(OpenError),
+    NotPersisted(OpenError),
 }
 
 impl ProcessId {
@@ -113,7 +113,7 @@ impl ProcessId {
         (self.0 >> 64) as u64
     }
 
-    fn is_unsaid(self) -> bool {
+    fn is_unreported(self) -> bool {
         self.0 == 0
     }
 }
@@ -168,12 +168,12 @@ impl KnownPeers {
 
     /// The latest process of a node, if one has connected.
     pub fn process_of(&self, node: NodeId) -> Option<ProcessId> {
-        self.memory.lock().known.get(&node).map(|known| known.process).filter(|process| !process.is_unsaid())
+        self.memory.lock().known.get(&node).map(|known| known.process).filter(|process| !process.is_unreported())
     }
 
     /// Whether this is the latest process of a node; also true when the node does not report its process.
     pub fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
-        process.is_unsaid()
+        process.is_unreported()
             || self.is_removed(node)
             || self.memory.lock().known.get(&node).is_none_or(|known| known.process == process)
     }
@@ -223,7 +223,7 @@ fn judge(known: Option<&PeerRecord>, claim: &DirectoryState<'_>) -> Result<Optio
     if known.directory != directory {
         return Err(PeerRejection::OtherDirectory { known: known.directory });
     }
-    if process.is_unsaid() || process == known.process {
+    if process.is_unreported() || process == known.process {
         return Ok(None);
     }
     if process.start() <= known.process.start() {
@@ -320,7 +320,7 @@ impl fmt::Display for PeerRejection {
                 "its data directory is an old copy, or two processes run on copies of it: this is startup {now} of \
                  the directory, but another process connected as startup {known}. {WAY_OUT}"
             ),
-            Self::Forgetful(error) => write!(
+            Self::NotPersisted(error) => write!(
                 formatter,
                 "could not persist its reported state on this node: {error}; nothing was done. It may try again"
             ),

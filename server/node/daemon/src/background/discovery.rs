@@ -7,7 +7,7 @@ use dynamo::{layout::MemberState, operation::Failure};
 use schema::convert::{HelloReply, Role};
 use server::{
     config::Secret,
-    membership::{PeerGauge, PeerHealth, founding::drawn_id},
+    membership::{PeerGauge, PeerHealth, founding::random_id},
     peer::{
         Connector,
         connecting::{ConnectError, hello_as_outsider, open_to},
@@ -85,7 +85,7 @@ pub(super) async fn probe(
     Resolver::global().prefetch([address]).await;
     let handshake = async {
         let stream = connector.dial(address, TCP_TIMEOUT).await.ok()?;
-        match hello_as_outsider(&connector.config, stream, secret, drawn_id().ok()?).await {
+        match hello_as_outsider(&connector.config, stream, secret, random_id().ok()?).await {
             Ok(handshake) => Some(Ok(handshake.hello)),
             Err(ConnectError::RejectedByPeer(failure)) => Some(Err(failure)),
             Err(_) => None,

@@ -19,7 +19,7 @@ use schema::{
 };
 use server::{
     config::Config,
-    membership::founding::drawn_id,
+    membership::founding::random_id,
     peer::{
         connecting::{CloseOnDrop, Handshake, hello_as_outsider},
         dial,
@@ -69,7 +69,7 @@ pub(super) fn newest_layout(
     stop: &StartCancellation,
 ) -> Result<Option<Layout>, ServeError> {
     // A ring that `init` founded has `me` as a member, and would remember that it came without a data directory.
-    let temporary_id = drawn_id().map_err(ServeError::System)?;
+    let temporary_id = random_id().map_err(ServeError::System)?;
     let waiting = WaitingNode::new(config, tls.cloned(), me);
     let layout = block_on(async {
         tokio::select! {
@@ -92,7 +92,7 @@ pub(super) fn check_ring(config: &Config, tls: Option<&Tls>, layout: &Layout, me
         return Ok(());
     }
     // Under its own identity, the other ring might know this node and check its data directory.
-    let temporary_id = drawn_id().map_err(ServeError::System)?;
+    let temporary_id = random_id().map_err(ServeError::System)?;
     let found = block_on(async {
         let mut asked: FuturesUnordered<_> =
             seeds(config)

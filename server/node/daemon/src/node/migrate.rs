@@ -25,7 +25,7 @@ use reports::{release, upgrade::ROLLBACK_RELEASE};
 use schema::convert::HelloReply;
 use server::{
     config::Config,
-    membership::{Membership, cluster_state::stored_name, founding::drawn_id},
+    membership::{Membership, cluster_state::stored_name, founding::random_id},
 };
 use store::Store;
 use tokio::time::timeout;
@@ -153,7 +153,7 @@ fn survey(
     is_migration: bool,
 ) -> Result<Vec<NodeVersions>, ServeError> {
     // Under its own identity, the others would check this node's data directory.
-    let stranger = drawn_id().map_err(ServeError::System)?;
+    let stranger = random_id().map_err(ServeError::System)?;
     let wait = if is_migration { MIGRATION_WAIT } else { START_WAIT };
     // The operator may turn TLS on together with the upgrade, while older nodes still run without it.
     let may_be_plain = is_migration || config.tls.optional;

@@ -11,7 +11,7 @@ use server::{
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::{
         Membership,
-        founding::{cluster_id, differences, drawn_id, first_layout, new_id},
+        founding::{cluster_id, differences, first_layout, new_id, random_id},
         recall,
     },
     peer::Connector,
@@ -231,7 +231,7 @@ fn found(
     };
     let layout = found.map_or_else(|| first_layout(config, me), Ok)?;
     // A founder that has missed changes of its ring replaces itself, like any node with an empty disk.
-    let me = if layout.epoch > 1 { drawn_id().map_err(ServeError::System)? } else { me };
+    let me = if layout.epoch > 1 { random_id().map_err(ServeError::System)? } else { me };
     Ok((me, Some(layout)))
 }
 
