@@ -241,7 +241,7 @@ fn level(name: String) -> Result<Consistency, &'static str> {
         "available" => Level::Available,
         "quorum" => Level::Quorum,
         "atomic" => return Ok(Consistency::ATOMIC),
-        "each_quorum" | "each-quorum" => return Ok(Consistency::EACH_QUORUM),
+        "each_quorum" => return Ok(Consistency::EACH_QUORUM),
         "all" => Level::All,
         _ => return Err("expected one, available, quorum, atomic, each_quorum or all"),
     };
