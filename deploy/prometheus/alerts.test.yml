@@ -266,25 +266,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateWritesRefused", instance="n2"}', value: 1 }
 
-  # n3 has had no writes yet, so its capacity is unknown.
   - name: a disk that is nearly full
     interval: 1m
     input_series:
       - { series: 'quorate_store_low_on_space{job="quorate", instance="n1"}', values: '0x30' }
       - { series: 'quorate_store_low_on_space{job="quorate", instance="n4"}', values: '1x30' }
-      - { series: 'quorate_store_used_bytes{job="quorate", instance="n1"}', values: '74x30' }
-      - { series: 'quorate_store_used_bytes{job="quorate", instance="n2"}', values: '76x30' }
-      - { series: 'quorate_store_used_bytes{job="quorate", instance="n3"}', values: '0x30' }
-      - { series: 'quorate_store_capacity_bytes{job="quorate", instance="n1"}', values: '100x30' }
-      - { series: 'quorate_store_capacity_bytes{job="quorate", instance="n2"}', values: '100x30' }
-      - { series: 'quorate_store_capacity_bytes{job="quorate", instance="n3"}', values: '0x30' }
     promql_expr_test:
       - expr: *firing
         eval_time: 14m
       - expr: *firing
         eval_time: 16m
         exp_samples:
-          - { labels: '{alertname="QuorateDiskNearlyFull", instance="n2"}', value: 1 }
           - { labels: '{alertname="QuorateDiskNearlyFull", instance="n4"}', value: 1 }
 
   # n2 comes back in time.
@@ -504,8 +496,7 @@ tests:
       - { series: 'quorate_overloads_total{job="quorate", instance="n1"}', values: '0x80 500x40' }
       - { series: 'quorate_connections_refused_total{job="quorate", instance="n1"}', values: '0x120' }
       - { series: 'quorate_store_refuses_writes{job="quorate", instance="n1"}', values: '0x120' }
-      - { series: 'quorate_store_used_bytes{job="quorate", instance="n1"}', values: '70x120' }
-      - { series: 'quorate_store_capacity_bytes{job="quorate", instance="n1"}', values: '100x120' }
+      - { series: 'quorate_store_low_on_space{job="quorate", instance="n1"}', values: '0x120' }
       - { series: 'quorate_disk_wait_seconds{job="quorate", instance="n1"}', values: '0.03x120' }
       - { series: 'quorate_unreadable_records{job="quorate", instance="n1"}', values: '0x70 5x3 0x46' }
       - { series: 'quorate_hints_delivered_total{job="quorate", instance="n1"}', values: '0x60 0+100x59' }
@@ -533,8 +524,7 @@ tests:
       - { series: 'quorate_overloads_total{job="quorate", instance="n2"}', values: '0x80 500x40' }
       - { series: 'quorate_connections_refused_total{job="quorate", instance="n2"}', values: '0x120' }
       - { series: 'quorate_store_refuses_writes{job="quorate", instance="n2"}', values: '0x120' }
-      - { series: 'quorate_store_used_bytes{job="quorate", instance="n2"}', values: '70x120' }
-      - { series: 'quorate_store_capacity_bytes{job="quorate", instance="n2"}', values: '100x120' }
+      - { series: 'quorate_store_low_on_space{job="quorate", instance="n2"}', values: '0x120' }
       - { series: 'quorate_disk_wait_seconds{job="quorate", instance="n2"}', values: '0.06x120' }
       - { series: 'quorate_unreadable_records{job="quorate", instance="n2"}', values: '0x70 5x3 0x46' }
       - { series: 'quorate_hints_delivered_total{job="quorate", instance="n2"}', values: '0x60 0+100x59' }
@@ -562,8 +552,7 @@ tests:
       - { series: 'quorate_overloads_total{job="quorate", instance="n3"}', values: '0x80 500x40' }
       - { series: 'quorate_connections_refused_total{job="quorate", instance="n3"}', values: '0x120' }
       - { series: 'quorate_store_refuses_writes{job="quorate", instance="n3"}', values: '0x120' }
-      - { series: 'quorate_store_used_bytes{job="quorate", instance="n3"}', values: '70x120' }
-      - { series: 'quorate_store_capacity_bytes{job="quorate", instance="n3"}', values: '100x120' }
+      - { series: 'quorate_store_low_on_space{job="quorate", instance="n3"}', values: '0x120' }
       - { series: 'quorate_disk_wait_seconds{job="quorate", instance="n3"}', values: '0.03x120' }
       - { series: 'quorate_unreadable_records{job="quorate", instance="n3"}', values: '0x70 5x3 0x46' }
       - { series: 'quorate_hints_delivered_total{job="quorate", instance="n3"}', values: '0x60 0+100x59' }

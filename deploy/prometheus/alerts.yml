@@ -192,9 +192,8 @@ groups:
             Run `quorate status` for the cause. If the store is full, free disk space, raise `max_bytes`, or delete
             keys. If it has failed, check the disk and restart the node.
 
-      # The ratio covers 0.2.0 and earlier, which lack the first metric.
       - alert: QuorateDiskNearlyFull
-        expr: quorate_store_low_on_space == 1 or quorate_store_used_bytes / quorate_store_capacity_bytes > 0.75
+        expr: quorate_store_low_on_space == 1
         for: 15m
         labels:
           severity: warning
