@@ -55,8 +55,8 @@ pub struct State {
     seen: BTreeMap<Writer, u64>,
     entries: Vec<Entry>,
     marks: Vec<Mark>,
-    /// The [`time`] of the latest update, which dates the entries that deduplicate retries (marks and notes). Releases
-    /// up to 0.3.0 count updates instead.
+    /// The [`time`] of the latest update, which dates the entries that deduplicate retries (marks and notes). Old
+    /// stored states have a count of updates instead.
     tick: u64,
     /// The clock of the latest update that found the key without a live value.
     born: u64,

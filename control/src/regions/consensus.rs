@@ -25,7 +25,7 @@ use super::{
 /// region that decided the last one, and 32 bits for the number of lists since.
 pub(super) const TAKEOVER_SHIFT: u32 = 40;
 
-/// The bits of a Paxos round above this shift hold the proposer's epoch. Releases before 0.3.0 start at 0 there.
+/// The bits of a Paxos round above this shift hold the proposer's epoch. Old stored rounds may have 0 there.
 const EPOCH_SHIFT: u32 = 32;
 
 const ROUNDS_MAX: u64 = 5;

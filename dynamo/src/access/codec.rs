@@ -12,20 +12,19 @@
 //! limits    operations u32, bytes u64, stored u64
 //! ```
 //!
-//! In version 2, the limits of users end before `stored`. That version is written as long as no user has such a limit,
-//! so that nodes that know no later version can still exchange tables during an upgrade. In version 1, a user had one
-//! timestamp for all its entries ([`first`]). The grant without content marks a token-only user. It is written only
-//! from cluster version 3 on.
+//! In version 2, the limits of users end before `stored`. A table that is not migrated to version 4 yet is written in
+//! version 2, or in version 3 if a user has such a limit. In version 1, a user had one timestamp for all its entries
+//! ([`first`]). The grant without content marks a token-only user.
 //!
-//! Version 4 is written from cluster version 4 on. It appends to each grant, and to the table:
+//! Version 4 appends to each grant, and to the table:
 //!
 //! ```text
 //! grant     revocations u64, count u32, { node u128, clock u64 }, ascending by node
 //! table     opened u8, then stamp, fingerprint u128
 //! ```
 //!
-//! From cluster version 4 on, the storage options of buckets follow, if there are any. They do not change the version,
-//! which decides how users are merged.
+//! The storage options of buckets follow, if there are any. They do not change the version, which decides how users are
+//! merged.
 //!
 //! ```text
 //! max bytes   count u32, { name text, stamp, present u8, then u64 }, ascending by name

@@ -338,8 +338,8 @@ impl LoggedWrite {
     }
 
     /// The version to report for a stripped version that may have removed other values: the newest value, or else the
-    /// stripped version as a delete. Clients before release 0.3.0 do not verify a delete, so a copy that may lack the
-    /// replica's values reports no delete.
+    /// stripped version as a delete. A copy that may lack the replica's values reports no delete: the key may still
+    /// have one.
     fn survivor<'o>(&self, object: &'o Object, stripped: &'o Version) -> Option<&'o Version> {
         let values = object.versions.iter().filter(|it| it.content.bytes().is_some() && !it.is_emptied());
         let is_partial = self.is_overwritten || self.is_copy && self.has_siblings;
@@ -347,7 +347,7 @@ impl LoggedWrite {
         values.max_by_key(|it| (it.clock, it.dot)).or(delete).filter(|_| self.is_conflict)
     }
 
-    /// The fields besides the record, as one number. Earlier releases read any but 0 as `is_copy`.
+    /// The fields besides the record, as one number.
     fn flags(&self) -> u64 {
         let index = self.index.map_or(0, |index| u64::from(index) + 1);
         u64::from(self.is_copy)

@@ -60,7 +60,7 @@ const EPOCHS_TO_VANISH: u64 = 4;
 /// The majority assumed for layouts that a watch has not seen, if a node knows that they had several replicas.
 const UNSEEN_MAJORITY: usize = 2;
 
-/// If clock skew exceeds this, nodes before release 0.3.0 may mistake a new write for a repair, and not log it.
+/// If clock skew exceeds this, a node may take the repair of a recent write for that of an old one, and not log it.
 const SKEW_MS_MAX: i64 = LATE_MS as i64 / 2;
 
 #[derive(Debug)]
@@ -396,7 +396,7 @@ impl Merger {
             // log.
             let is_held = self.held.contains_key(&place);
             let is_known = is_decided && !is_conflict && !is_overwritten && !is_held && !is_corrected;
-            // Nodes before release 0.2.0 ignore the segment.
+            // Real nodes filter by segment too, but simulated ones do not.
             if is_known || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;
             }

@@ -7,14 +7,14 @@ use crate::segment::Segment;
 /// The progress of a watch. Nodes are identified by the lower half of their IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
-    /// The wall time up to which changes were delivered. Only clients of release 0.1.0 rely on it.
+    /// The wall time up to which changes were delivered. Only a token without an epoch resumes from it.
     pub at_ms: u64,
     /// For every member that the watch follows: the node, the id of its log, and the position in it.
     pub nodes: Vec<[u64; 3]>,
     /// The nodes with an open gap: a part of their log that the watch could not read, and that other logs have yet to
     /// fill.
     pub gaps: Vec<u64>,
-    /// The epoch of the layout; 0 in a token of release 0.1.0, which lacks the following fields too.
+    /// The epoch of the layout; 0 in a stored token of the first format, which lacks the following fields too.
     pub epoch: u64,
     /// Undelivered writes were acknowledged by the owners as of this epoch or a later one.
     pub stable_epoch: u64,
@@ -39,7 +39,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// [`Self::skipped`] of a token from before release 0.3.0, and of its successors until every log has been read.
+    /// [`Self::skipped`] of a stored token that lacks it, and of its successors until every log has been read.
     pub const UNKNOWN: u64 = u64::MAX;
 
     /// This token with a gap in every log, so that a watch can't resume from it.

@@ -66,7 +66,7 @@ pub struct PeerIntroduction {
     pub expected: String,
     /// The address at which the caller itself can be reached; empty if it gives none.
     pub address: String,
-    /// `None` before release 0.2.0.
+    /// Optional, so that an unsupported release gets a clear refusal.
     pub versions: Option<NodeVersions>,
 }
 
@@ -104,7 +104,7 @@ pub struct HelloReply {
     pub positions: Vec<u64>,
     /// The id of its process; 0 if it gives none.
     pub process: u128,
-    /// `None` before release 0.2.0.
+    /// Optional, so that an unsupported release gets a clear refusal.
     pub versions: Option<NodeVersions>,
 }
 

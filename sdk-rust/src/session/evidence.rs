@@ -47,8 +47,8 @@ impl Evidence {
         self.is_remote && self.holders != Holders::Unknown
     }
 
-    /// Packs the evidence into bits. Remote holders are encoded as 3, which release 0.2.0 reads as unknown. The highest
-    /// bit is set if they are a majority.
+    /// Packs the evidence into bits. Remote holders are encoded as 3, and the highest bit is set if they are a
+    /// majority.
     pub(super) fn to_bits(self) -> u64 {
         let holders = match self.has_remote_holders() {
             true => 3 | (u64::from(self.holders == Holders::Majority) << Self::BITS),

@@ -4,18 +4,16 @@
 //! Format, integers little-endian, as base64url: `version u8 = 1 | time u64 | nodes u16 | nodes × { node u64, log u64,
 //! position u64 } | extension | gaps × { node u64, from u64, to u64 } | xxh3-64 over all before it`.
 //!
-//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 4 × id | skipped | check`,
-//! each a u64. Release 0.2.0 has two more ids in place of the last two, and may copy them into its own tokens, so `check`
-//! is a checksum of all before it. Release 0.1.0 does not write the extension, and reads it as gaps of nodes that are
-//! not in the ring, so tokens pass between releases.
+//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 4 × id | skipped | check`, each
+//! a u64. Old stored tokens may have two more ids, or stale copies, in place of the last two, so `check` is a checksum
+//! of all before it. The oldest lack the extension.
 //!
-//! After the gaps comes `2^64 - 3 | node | 0` for each log that the watch can't continue without, and
-//! `2^64 - 4 | node | position` for each log with an open announcement (a write that was announced to the node but is
-//! not logged yet). Earlier releases read either kind as one more gap.
+//! After the gaps comes `2^64 - 3 | node | 0` for each log that the watch can't continue without, and `2^64 - 4 | node
+//! | position` for each log with an open announcement (a write that was announced to the node but is not logged yet).
 //!
-//! If the watch covers only one segment (hash range), the token begins with `version u8 = 2 | index u32 | total u32`,
-//! so that earlier releases reject it. After its gaps, it has `2^64 - 2 | node | 0` for each newcomer: a node that the
-//! segment is moving to, and that owned none of it before.
+//! If the watch covers only one segment (hash range), the token begins with `version u8 = 2 | index u32 | total u32`.
+//! After its gaps, it has `2^64 - 2 | node | 0` for each newcomer: a node that the segment is moving to, and that owned
+//! none of it before.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Buf;

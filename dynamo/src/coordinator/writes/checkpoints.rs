@@ -46,11 +46,11 @@ impl Coordinator {
 impl Shared {
     pub(in crate::coordinator) fn retention(&self, state: &OperationState, op_id: OpId, is_retry: bool) -> Retention {
         let attempt = state.attempt;
-        // Clients up to 0.3.0 use that sequence too. Their retries have no limit, or a write fence without a start.
-        let is_from_old_client = !attempt.has_limit() || attempt.is_retry() && attempt.since == 0;
+        // Custom clients may use that sequence too. Their retries have no limit, or a write fence without a start.
+        let is_from_custom_client = !attempt.has_limit() || attempt.is_retry() && attempt.since == 0;
         let key = state.operation.action.idempotency_key();
         let has_idempotency_key =
-            key.is_some() || is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_old_client;
+            key.is_some() || is_retry && op_id.sequence == IDEMPOTENT_SEQUENCE && !is_from_custom_client;
         // Retries come in bursts. If one raised the watermark, the others might be refused.
         let may_forget = (!is_retry || has_idempotency_key) && !state.route.is_fallback() && !self.suspects_region;
         let is_reachable = |entry: &&Entry| !entry.holders.iter().any(|holder| self.is_unreachable(holder.node()));

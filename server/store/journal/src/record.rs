@@ -12,7 +12,7 @@
 //! client has stored can't pass for a record.
 //!
 //! After a clean shutdown, an end marker takes the place of the next header: a tag, eight zeros, and the checksum of
-//! the tag and the position. The zeros make it invalid as a header, so releases up to 0.3.0 erase it like a torn one.
+//! the tag and the position. The zeros make it invalid as a header.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -40,8 +40,7 @@ pub(crate) const INDEXES: u8 = FEEDS + 1;
 /// nodes.
 pub(crate) const FEEDS: u8 = 65;
 
-/// Key prefix of the expiry index in the `trees` table. No log has such a name, so release 0.3.0 never reads these
-/// keys.
+/// Key prefix of the expiry index in the `trees` table. No log has such a name.
 pub(crate) const EXPIRY: [u8; 2] = [FEEDS, u8::MAX];
 
 /// The metadata entry of a shard with the position at which it was closed.

@@ -282,7 +282,7 @@ impl kv::Server for Service {
         } else if let Some(page) = self.control.scan_pages.lock().unwrap().get(&scan.cursor[..]) {
             Ok(page.clone())
         } else {
-            // Pages of two keys, so that cursors are needed. Like a node of release 0.1.0, it ignores the prefix.
+            // Pages of two keys, so that cursors are needed. The prefix is ignored.
             let mut keys = self.control.map.partition(bits, scan.partition);
             keys.retain(|(address, _)| address.store_key.0[..] > scan.cursor[..]);
             let cursor = if keys.len() > 2 { keys[1].0.store_key.0.to_vec().into() } else { Default::default() };
