@@ -3,9 +3,8 @@
 //! nothing of nodes, messages or clocks.
 //!
 //! [`get::ReadTally`] and [`put::WriteTally`] have the same basic methods: `new`, `on_reply`, `verdict` and `repairs`.
-//! While a partition moves, several configurations (sets of owners) are active, and an operation needs a quorum in
-//! each. A response counts only if it was given under exactly the operation's *view*, which identifies those
-//! configurations.
+//! While a partition moves, several configurations are active, and an operation needs a quorum in each. A response
+//! counts only if it was given under exactly the operation's *view*, which identifies those configurations.
 //!
 //! A quorum is sloppy (section 4.6) once [`Quorums::admit`] has let a fallback count like an owner. Each position is a
 //! different node, so W responses always come from W distinct nodes.

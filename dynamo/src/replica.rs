@@ -1,7 +1,6 @@
 //! The replica: the authoritative state of this node's partitions (Dynamo paper, sections 4.3 and 4.4). It rejects
-//! writes whose *view* (the sets of owners that the coordinator assumes) is outdated, merges incoming versions, and
-//! creates (*mints*) new ones. It runs in the writer thread of one store shard, inside that thread's open transaction
-//! ([`Rows`]), so the check and the write are atomic.
+//! writes whose view is outdated, merges incoming versions, and creates (*mints*) new ones. It runs in the writer
+//! thread of one store shard, inside that thread's open transaction ([`Rows`]), so the check and the write are atomic.
 //!
 //! The replica neither commits nor responds: a [`WriteBatch`] withholds the results until the transaction is known to
 //! have committed. A new version may be sent to peers before then, because its unique ID, the *dot*, is never reused. A

@@ -1,5 +1,4 @@
-//! Builds instances of the Python classes in `quorate.values`, on access: receipts (which nodes responded), siblings,
-//! the ring and statistics.
+//! Builds instances of the Python classes in `quorate.values`, on access: receipts, siblings, the ring and statistics.
 
 use std::sync::Arc;
 

@@ -26,8 +26,7 @@ use task::{Batch, Plan};
 pub enum FeedEvent {
     /// A key was written or deleted, or has expired.
     Change(FeedChange),
-    /// Discard your copy of the bucket, or of the segment (hash range) that the feed covers. All existing values
-    /// follow.
+    /// Discard your copy of the bucket, or of the segment that the feed covers. All existing values follow.
     Reset,
     /// All existing values have been delivered since the last `Reset`.
     Synced,

@@ -1,5 +1,4 @@
-//! Atomic operations on keys in strong (linearizable) buckets, where a key has only one value: counter increments and
-//! compare-and-set.
+//! Atomic operations on keys in strong buckets, where a key has only one value: counter increments and compare-and-set.
 
 use std::{
     ops::{Bound, RangeBounds},

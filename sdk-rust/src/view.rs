@@ -16,8 +16,7 @@ use crate::{
 /// A key's partition and owners, and the nodes that would currently coordinate its requests.
 #[derive(Clone, Debug)]
 pub struct Explanation {
-    /// The key's position on the ring: MD5(bucket, 0, key). The items of a group (like a Cassandra partition) share the
-    /// first 32 bits.
+    /// The key's position on the ring: MD5(bucket, 0, key). The items of a group share the first 32 bits.
     pub id: Id,
     /// The key's partition.
     pub partition: u32,

@@ -1,5 +1,4 @@
-//! The API for watches, which stream writes as they happen. A watch covers a bucket, a key prefix or a group (keys
-//! stored together in sorted order, like a Cassandra partition).
+//! The API for watches, which stream writes as they happen. A watch covers a bucket, a key prefix or a group.
 
 mod polling;
 mod resync;

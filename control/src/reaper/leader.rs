@@ -1,6 +1,5 @@
-//! Schedules *audits*, the cluster-wide checks that allow tombstones to be purged. The leading node starts one
-//! periodically, when disk space is low, and when an operator asks. On every node, this task also tracks the reaping
-//! settings and the nodes that audits are waiting for.
+//! Schedules audits. The leading node starts one periodically, when disk space is low, and when an operator asks. On
+//! every node, this task also tracks the reaping settings and the nodes that audits are waiting for.
 
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 

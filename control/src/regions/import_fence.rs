@@ -2,8 +2,7 @@
 //! purged (`docs/design/reaping.md`, `tests/models/audit.pml`).
 //!
 //! Such a record, an *import*, enters the ring through any node, its *gateway*. The *audit* that precedes purging waits
-//! only for a partition's *custodians* (its owners and first fallbacks), so an unreachable gateway may still hold any
-//! record in memory.
+//! only for a partition's *custodians*, so an unreachable gateway may still hold any record in memory.
 //!
 //! The import fence is a counter that works like a fencing token. A ring with custodians raises it before each audit
 //! drain (the wait for operations in flight) that other regions rely on. A sender first obtains a token from the

@@ -26,8 +26,7 @@ const ADDRESSES_MAX: usize = 16;
 /// The cluster setting that holds a ring's [`Membership`].
 const SETTING: &str = "regions";
 
-/// The amount that one takeover (a forced replacement of the primary) adds to [`RegionList::ballot_base`]. The list's
-/// format does not allow another field.
+/// The amount that one takeover adds to [`RegionList::ballot_base`]. The list's format does not allow another field.
 pub(super) const TAKEOVER_UNIT: u64 = 1 << 32;
 
 /// Identifies a region by the version of the list that added it, so an ID is never reused.

@@ -21,8 +21,7 @@ pub struct CoordinatorConfig {
     /// every process start.
     pub proposer: u64,
     pub custody: Custody,
-    /// How many lanes (sequences of one client's writes) a strong key remembers to recognize retries; at most
-    /// [`LANES_MAX`].
+    /// How many lanes a strong key remembers to recognize retries; at most [`LANES_MAX`].
     pub lanes_max: usize,
     /// Limits on the history of retries and removals that counters, sets and maps retain.
     pub update_bounds: Bounds,

@@ -3,9 +3,8 @@
 //!
 //! Any majority of the owners that [have a complete copy](crate::peer::PartitionStatus::is_complete) of a partition has
 //! logged every acknowledged write, except writes to keys that were purged before the partition moved. All owners at
-//! that time logged those, so it suffices to read one owner from each earlier configuration (set of owners). While too
-//! few owners have a complete copy, the pass instead needs a majority of every configuration since the ring was last
-//! stable.
+//! that time logged those, so it suffices to read one owner from each earlier configuration. While too few owners have
+//! a complete copy, the pass instead needs a majority of every configuration since the ring was last stable.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;

@@ -1,6 +1,5 @@
-//! The *bins* into which the planner places slots (partition replicas): zones on the first level of planning, and nodes
-//! on the second. This module keeps only each bin's count and target; [`super::placement`] tracks which slot is in
-//! which bin.
+//! The *bins* into which the planner places slots: zones on the first level of planning, and nodes on the second. This
+//! module keeps only each bin's count and target; [`super::placement`] tracks which slot is in which bin.
 
 use alloc::{collections::BinaryHeap, vec, vec::Vec};
 

@@ -1,5 +1,4 @@
-//! Turns the changes that an operator has staged, such as adding or removing a node, into the next version of the ring
-//! (a [`Layout`], which assigns each partition to its replicas).
+//! Turns the changes that an operator has staged, such as adding or removing a node, into the next [`Layout`].
 
 use alloc::{collections::BTreeMap, vec::Vec};
 

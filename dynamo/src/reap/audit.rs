@@ -1,6 +1,5 @@
-//! The leader's side of an *audit*, the cluster-wide check that no older copy of a deleted or expired record is left,
-//! so that the record can be purged ([`crate::reap`]). The leader takes all nodes through the same steps, and exempts
-//! the partitions that absent nodes may hold data for.
+//! The leader's side of an audit ([`crate::reap`]). The leader takes all nodes through the same steps, and exempts the
+//! partitions that absent nodes may hold data for.
 
 use alloc::{
     boxed::Box,

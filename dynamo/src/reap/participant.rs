@@ -1,7 +1,6 @@
-//! One node's side of an *audit*, the cluster-wide check that precedes purging tombstones ([`crate::reap`]). It tracks
-//! the node's progress in the current audit, its *mark* (a number that it sends with peer requests and raises in each
-//! audit), and its *audit fence* (which rejects peers' writes that carry an older mark). Slow work is returned to the
-//! caller as a [`Job`].
+//! One node's side of an audit ([`crate::reap`]). It tracks the node's progress in the current audit, its *mark* (a
+//! number that it sends with peer requests and raises in each audit), and its *audit fence* (which rejects peers'
+//! writes that carry an older mark). Slow work is returned to the caller as a [`Job`].
 
 use alloc::{boxed::Box, collections::BTreeMap, format, sync::Arc};
 use core::mem;

@@ -1,6 +1,5 @@
 //! Updates a node's partition metadata to match new layouts (`docs/design/membership.md`, "Rebalancing"). Each stored
-//! partition has a metadata *row*, which includes its *view*: the range of its configurations (sets of owners) that are
-//! active.
+//! partition has a metadata *row*, which includes its *view*: the range of its configurations that are active.
 //!
 //! A partition that a layout assigns to this node gets a row, but the node counts toward none of its quorums until the
 //! *view fence* is set, that is, until the owners have stored a view that includes the new configuration. A partition

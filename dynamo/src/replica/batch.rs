@@ -1,10 +1,9 @@
 //! A batch of replica writes that share one transaction. Their results are available only from
 //! [`StagedBatch::committed`], so the caller cannot acknowledge a write that is not durable.
 //!
-//! If a batch ends in any other way, a drop guard retires the *actors* (version vector IDs) under which it created
-//! versions. Such a version may already have reached peers, although the transaction was aborted here. If the actor
-//! kept counting, its next version's context would cover the version that this replica has lost, and so delete it on
-//! the peers.
+//! If a batch ends in any other way, a drop guard retires the *actors* under which it created versions. Such a version
+//! may already have reached peers, although the transaction was aborted here. If the actor kept counting, its next
+//! version's context would cover the version that this replica has lost, and so delete it on the peers.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;

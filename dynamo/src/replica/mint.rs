@@ -1,6 +1,5 @@
 //! Creates (*mints*) the new version for a client's write, on the coordinator's own replica. The version gets a clock
-//! and a new *dot* (its unique ID). A retry that the record already contains is recognized instead of being applied
-//! again.
+//! and a new *dot*. A retry that the record already contains is recognized instead of being applied again.
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,4 @@
-//! Encodes and decodes the long-poll messages that read a node's recent writes. Clients build a *watch* (a stream of
-//! writes) from them.
+//! Encodes and decodes the long-poll messages that read a node's recent writes. Clients build a watch from them.
 
 use bytes::Bytes;
 use dynamo::{
@@ -42,8 +41,7 @@ pub struct ChangesRequest {
     /// In the first request, the time to start from; 0 for now.
     pub since_ms: u64,
     pub wait_ms: u32,
-    /// Whether a watch of all buckets can handle the items of groups (keys stored together in sorted order, like a
-    /// Cassandra partition).
+    /// Whether a watch of all buckets can handle the items of groups.
     pub with_groups: bool,
     pub segment: Segment,
 }

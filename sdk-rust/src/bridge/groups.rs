@@ -1,5 +1,4 @@
-//! Executes a language binding's calls on a whole group (keys stored together in sorted order, like a Cassandra
-//! partition) or ranking (a group ordered by score, like a Redis sorted set).
+//! Executes a language binding's calls on a whole group or ranking (a group ordered by score, like a Redis sorted set).
 
 use bytes::Bytes;
 

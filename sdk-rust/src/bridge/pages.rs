@@ -1,5 +1,4 @@
-//! Lets language bindings read results one page at a time: scans, watches (streams of writes), change feeds, and
-//! listings of groups (keys stored together in sorted order, like a Cassandra partition).
+//! Lets language bindings read results one page at a time: scans, watches, change feeds, and listings of groups.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -110,8 +110,7 @@ impl Engine {
         }
     }
 
-    /// Pauses a retry that must wait for its write fence (the threshold that rejects its earlier attempts), even if it
-    /// times out meanwhile.
+    /// Pauses a retry that must wait for its write fence, even if it times out meanwhile.
     pub(super) fn waits_for_fence(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) -> bool {
         let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied) else {
             return false;

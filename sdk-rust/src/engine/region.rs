@@ -43,9 +43,8 @@ impl Engine {
         self.set_layout(layout, now);
     }
 
-    /// Returns an error if an operation must not be sent to the current region. Operations on strong (linearizable)
-    /// keys are always allowed, because one region decides them wherever they are sent. Reads of all regions are
-    /// allowed too.
+    /// Returns an error if an operation must not be sent to the current region. Operations on strong keys are always
+    /// allowed, because one region decides them wherever they are sent. Reads of all regions are allowed too.
     pub(super) fn region_refusal(&self, entry: &Entry) -> Option<Error> {
         let operation = &entry.submission.operation;
         if !(self.region.refuses_quorum || entry.has_moved)

@@ -1,6 +1,5 @@
-//! Fetches and merges the owners' listings for one page of a group (keys stored together in sorted order, like a
-//! Cassandra partition). It queries as many owners concurrently as the consistency level requires, and one more for
-//! each that fails, is slow or has unreadable records.
+//! Fetches and merges the owners' listings for one page of a group. It queries as many owners concurrently as the
+//! consistency level requires, and one more for each that fails, is slow or has unreadable records.
 //!
 //! In a strong bucket, the lists of a majority can all lack a live item ([`Query::with_dead`]). So all owners are asked,
 //! and if one does not answer promptly, a majority lists its deleted items too.

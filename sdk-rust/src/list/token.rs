@@ -1,5 +1,4 @@
-//! Encodes and parses the pagination token for listing a group (keys stored together in sorted order, like a Cassandra
-//! partition). The token holds the last sort key of a page.
+//! Encodes and parses the pagination token for listing a group. The token holds the last sort key of a page.
 //!
 //! Format, as base64url: `sort key | the last 4 bytes of the item's store key`. These 4 bytes act as a checksum, which
 //! distinguishes a token from a bare sort key and from another group's token.

@@ -1,5 +1,4 @@
-//! Defines the edits that an application can make to a CRDT (counter, set or map), and encodes them into an update
-//! operation.
+//! Defines the edits that an application can make to a CRDT, and encodes them into an update operation.
 
 use std::time::Duration;
 

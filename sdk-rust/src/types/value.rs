@@ -1,5 +1,4 @@
-//! Decodes the stored state of a CRDT (counter, set or map) into its plain value, for reads, watches, dumps and
-//! inspection.
+//! Decodes the stored state of a CRDT into its plain value, for reads, watches, dumps and inspection.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,5 @@
-//! The background task of a watch (a stream of writes). It long-polls the nodes' logs of recent writes, combines them
-//! with [`Merger`], and sends the resulting changes to the application. It runs on an I/O thread until the application
-//! drops the watch.
+//! The background task of a watch. It long-polls the nodes' logs of recent writes, combines them with [`Merger`], and
+//! sends the resulting changes to the application. It runs on an I/O thread until the application drops the watch.
 //!
 //! A node holds a poll until it has something to report. As soon as one node reports a change, the others are polled
 //! immediately. A watch that receives changes continuously polls each node a few dozen times per second.

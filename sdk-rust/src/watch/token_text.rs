@@ -8,8 +8,9 @@
 //! a u64. Old stored tokens may have two more ids, or stale copies, in place of the last two, so `check` is a checksum
 //! of all before it. The oldest lack the extension.
 //!
-//! After the gaps comes `2^64 - 3 | node | 0` for each log that the watch can't continue without, and `2^64 - 4 | node
-//! | position` for each log with an open announcement (a write that was announced to the node but is not logged yet).
+//! After the gaps comes `2^64 - 3 | node | 0` for each log that the watch can't continue without, and
+//! `2^64 - 4 | node | position` for each log with an open announcement (a write that was announced to the node but is
+//! not logged yet).
 //!
 //! If the watch covers only one segment (hash range), the token begins with `version u8 = 2 | index u32 | total u32`.
 //! After its gaps, it has `2^64 - 2 | node | 0` for each newcomer: a node that the segment is moving to, and that owned

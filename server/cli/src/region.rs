@@ -1,5 +1,4 @@
-//! `quorate region`: adds and removes regions (rings that replicate to each other, like Cassandra datacenters), and
-//! promotes one to primary.
+//! `quorate region`: adds and removes regions, and promotes one to primary.
 
 pub(crate) mod status;
 

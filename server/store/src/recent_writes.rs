@@ -1,5 +1,4 @@
-//! The node's log of its latest writes ([`dynamo::watch::log`]), which the writer threads append to and watches
-//! (clients' streams of changes) read.
+//! The node's log of its latest writes ([`dynamo::watch::log`]), which the writer threads append to and watches read.
 //!
 //! The log is in memory. Closing the store saves it to a file, and the next start continues it, so that a graceful
 //! restart leaves no gap. After a crash there is no file, and a new log begins.

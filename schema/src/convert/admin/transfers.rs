@@ -17,8 +17,7 @@ pub struct Transfers {
     pub coming: u32,
     /// Number of partitions that the node must still hand off and delete.
     pub going: u32,
-    /// The node's partitions, including moving ones, for which more than one configuration (set of owners) may be
-    /// active.
+    /// The node's partitions, including moving ones, for which more than one configuration may be active.
     pub unsettled: u32,
     /// Bytes of records that it received for moves since it started.
     pub bytes_in: u64,

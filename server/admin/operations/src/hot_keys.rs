@@ -1,5 +1,4 @@
-//! Finds the busiest keys, groups and buckets from the nodes' operation counts, and the largest ones with a scan. A
-//! *group* is a set of keys stored together in sorted order, like a Cassandra partition.
+//! Finds the busiest keys, groups and buckets from the nodes' operation counts, and the largest ones with a scan.
 
 use std::{
     cmp::Reverse,

@@ -1,6 +1,5 @@
 //! Purges (*reaps*) tombstones and expired values on an operator's request. It asks the node that leads audits to run
-//! one at once, without the usual grace period. An *audit* is the cluster-wide check that no older copy of a deleted
-//! record is left.
+//! one at once, without the usual grace period.
 
 pub mod keys;
 

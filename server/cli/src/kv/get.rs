@@ -1,5 +1,4 @@
-//! `quorate kv get` prints a key's raw value, or a table of its siblings (concurrent values). `quorate kv scan` lists
-//! keys.
+//! `quorate kv get` prints a key's raw value, or a table of its siblings. `quorate kv scan` lists keys.
 
 use std::{
     io::{self, BufWriter, Write},

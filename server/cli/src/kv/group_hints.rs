@@ -1,6 +1,5 @@
-//! Prints a tip when `kv scan` or `kv delete` misses data because it is stored in groups (ordered collections of keys,
-//! like Cassandra partitions), which those commands do not cover. The tip is optional, so it is omitted if the lookup
-//! fails or is slow.
+//! Prints a tip when `kv scan` or `kv delete` misses data because it is stored in groups, which those commands do not
+//! cover. The tip is optional, so it is omitted if the lookup fails or is slow.
 
 use std::time::Duration;
 

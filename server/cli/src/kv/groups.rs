@@ -1,5 +1,4 @@
-//! `quorate kv group` and `kv ranking`: commands on a whole group (keys stored together in order, like a Cassandra
-//! partition), and on a ranking (a group read in order of score, like a Redis sorted set).
+//! `quorate kv group` and `kv ranking`: commands on a whole group and on a ranking.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,5 +1,4 @@
-//! The arguments that name a key: a plain key of a bucket, or an item of a group (keys stored together in sorted order,
-//! like a Cassandra partition).
+//! The arguments that name a key: a plain key of a bucket, or an item of a group.
 
 use bytes::Bytes;
 use clap::Args;

@@ -1,6 +1,5 @@
-//! The HTTP routes that act on a whole *group* (keys that are stored together in order, like a Cassandra partition):
-//! `count`, `trim` and `clear`. Also those of a *ranking*, a group ordered by score, whose members are written as
-//! counters.
+//! The HTTP routes that act on a whole group: `count`, `trim` and `clear`. Also those of a *ranking*, a group ordered
+//! by score, whose members are written as counters.
 //!
 //! They use a cluster client with the caller's identity, so the nodes apply the caller's rights and limits to every
 //! page. Deleting takes a `POST` to a separate path: with `DELETE`, a request for one item with an accidentally empty

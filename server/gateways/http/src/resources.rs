@@ -1,5 +1,4 @@
-//! Routes the requests for a single key to a handler, by URL path and method. The key is in a bucket, or in a group
-//! (keys stored together in sorted order, like a Cassandra partition).
+//! Routes the requests for a single key to a handler, by URL path and method. The key is in a bucket, or in a group.
 
 use axum::{
     body::Body,

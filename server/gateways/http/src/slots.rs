@@ -7,8 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
 
-/// Request classes with separate limits, so that watches (long-lived change streams) can't starve reads or health
-/// checks.
+/// Request classes with separate limits, so that watches can't starve reads or health checks.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Key,

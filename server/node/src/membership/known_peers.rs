@@ -1,9 +1,8 @@
 //! Detects peers that have lost data. If such a node continued as the same owner, a quorum that counts it could miss
 //! acknowledged writes.
 //!
-//! For each peer, this node stores the id of its data directory, the process that connected last, and its *positions*
-//! (the number of durable changes in each shard of its store). That distinguishes three cases from a normal restart,
-//! which keeps everything that was acknowledged:
+//! For each peer, this node stores the id of its data directory, the process that connected last, and its positions.
+//! That distinguishes three cases from a normal restart, which keeps everything that was acknowledged:
 //!
 //! * An empty directory has a different id.
 //! * A restored old copy of the directory has lower positions, or a lower start number (its count of process starts).

@@ -1,6 +1,5 @@
-//! Handles `Kv.list`, which returns a page of a *group* (keys stored together in order, like a Cassandra partition) or
-//! a *ranking* (a group ordered by score) from this node's replica. It reads in chunks, and lets other calls run in
-//! between.
+//! Handles `Kv.list`, which returns a page of a group or a ranking from this node's replica. It reads in chunks, and
+//! lets other calls run in between.
 
 use std::{
     cell::Cell,

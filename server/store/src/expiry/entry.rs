@@ -6,9 +6,8 @@
 //! value  due clock u64 | purposes u8
 //! ```
 //!
-//! A *slot* covers 65.5 seconds of due times. Writes with the same TTL share a slot's pages, and a *sweep* (a search
-//! for due records) can seek to a partition within it. Entries need no checksum, because sweeps and scrubs compare them
-//! with their records.
+//! A *slot* covers 65.5 seconds of due times. Writes with the same TTL share a slot's pages, and a *sweep* can seek to
+//! a partition within it. Entries need no checksum, because sweeps and scrubs compare them with their records.
 
 use bytes::Bytes;
 use dynamo::{

@@ -1,6 +1,5 @@
-//! Tracks *gaps*: ranges of a group's index in which every entry is deleted. Deleted entries stay in the overlays
-//! (memtables) until the next checkpoint, so listing a group that is used as a queue would otherwise step over all of
-//! them.
+//! Tracks *gaps*: ranges of a group's index in which every entry is deleted. Deleted entries stay in the overlays until
+//! the next checkpoint, so listing a group that is used as a queue would otherwise step over all of them.
 //!
 //! Only the shard's writer changes the gaps. It derives a gap from committed entries, and splits it before it commits
 //! an entry inside it. So a gap never hides a live entry, and forgetting one costs only time.

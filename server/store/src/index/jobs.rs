@@ -30,8 +30,7 @@ pub(crate) struct Indexes {
     pub(crate) is_enabled: AtomicBool,
     /// True if the shard may have an index; false only if it certainly has none.
     pub(crate) exists: AtomicBool,
-    /// Number of deleted entries that listings have skipped because no checkpoint (memtable flush) has removed them
-    /// yet.
+    /// Number of deleted entries that listings have skipped because no checkpoint has removed them yet.
     pub(crate) skipped: AtomicU64,
     pub(crate) gaps: Gaps,
     pub(crate) is_damaged: AtomicBool,
@@ -65,8 +64,7 @@ pub(crate) enum Purpose {
     Prune,
     /// Compares each index with the records, and corrects it.
     Scrub,
-    /// Drops all indexes, because a damaged entry may belong to any of them. Their markers (header entries) are deleted
-    /// first.
+    /// Drops all indexes, because a damaged entry may belong to any of them. Their markers are deleted first.
     Reset,
 }
 

@@ -33,8 +33,7 @@ const SAMPLES_BYTES_MAX: usize = 2 << 20;
 /// Samples older than this are evicted first, so that idle buckets do not keep others from being sampled.
 const SAMPLE_STALE_AFTER: Duration = Duration::from_secs(600);
 
-/// After training a dictionary, checkpoints (memtable flushes) skip training for this multiple of the time that it
-/// took.
+/// After training a dictionary, checkpoints skip training for this multiple of the time that it took.
 const TRAINING_PAUSE_FACTOR: u32 = 9;
 
 /// Maximum number of cached dictionaries (about 22 MiB). Decoding an evicted one again takes a few microseconds.

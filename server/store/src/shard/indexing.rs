@@ -1,5 +1,4 @@
-//! Runs the background work on indexes and rankings (groups ordered by score) on a shard's writer thread, one short
-//! step at a time.
+//! Runs the background work on indexes and rankings on a shard's writer thread, one short step at a time.
 
 use std::{
     sync::{Arc, atomic::Ordering},

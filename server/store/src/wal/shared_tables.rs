@@ -21,8 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use super::overlay::Overlays;
 use crate::lmdb::traits::Reopen;
 
-/// Tables that stay readable after they can no longer be written, together with the overlays (memtables) of pending
-/// changes.
+/// Tables that stay readable after they can no longer be written, together with the overlays of pending changes.
 #[derive(Debug)]
 pub(crate) struct SharedTables<T> {
     tables: RwLock<Arc<T>>,

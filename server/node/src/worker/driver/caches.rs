@@ -1,5 +1,4 @@
-//! Applies backpressure to writes to a full cache bucket (one that evicts entries to stay within its quota), so that
-//! writers cannot outrun eviction.
+//! Applies backpressure to writes to a full cache bucket, so that writers cannot outrun eviction.
 
 use std::{
     rc::Rc,
