@@ -1,11 +1,10 @@
 //! Starts and restarts operations. Starting one means validating the request, resolving its consistency level, choosing
 //! its replicas and beginning its first stage.
 //!
-//! Every call to a replica carries a *view*, which identifies the sets of owners that the coordinator assumes
-//! (`docs/design/membership.md`, "Views and configurations"). A replica with a newer view rejects the call and returns
-//! that view. The operation then adopts it and restarts with new call IDs, because acknowledgments under the old view
-//! no longer count. If the operation has already created a version, it resends that record under the new view instead
-//! of creating a second one.
+//! Every call to a replica carries a view (`docs/design/membership.md`, "Views and configurations"). A replica with a
+//! newer view rejects the call and returns that view. The operation then adopts it and restarts with new call IDs,
+//! because acknowledgments under the old view no longer count. If the operation has already created a version, it
+//! resends that record under the new view instead of creating a second one.
 //!
 //! A view identifies sets of owners only by the epochs of the layouts that list them. If this node lacks one of those
 //! layouts, the operation waits for it.

@@ -1,5 +1,4 @@
-//! Encodes and decodes the messages that list a group's items on one replica. A *group* is a set of keys that are
-//! stored together in sorted order, like a Cassandra partition.
+//! Encodes and decodes the messages that list a group's items on one replica.
 
 use dynamo::{
     group::{

@@ -5,8 +5,7 @@
 //! *carrier*, which is sent and retried on behalf of the original updates, its *riders*. Each rider keeps its own
 //! deadline and can be cancelled, and all receive the carrier's result.
 //!
-//! Nodes deduplicate retries by *lane*, an ID for a sequence of one client's updates. All updates use the same lane,
-//! until an attempt ends with an unknown outcome.
+//! Nodes deduplicate retries by lane. All updates use the same lane, until an attempt ends with an unknown outcome.
 //!
 //! Ordered [`increments`] of keys in strong buckets are combined in the same way.
 

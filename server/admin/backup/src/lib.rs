@@ -2,9 +2,8 @@
 //! client: nodes hold no storage credentials and know nothing of the format.
 //!
 //! A backup is a *manifest* that divides the key space into *ranges*. Each range is a chain of immutable files, called
-//! *segments*: one with all its records, then one for each *walk* (full scan of the cluster) that found changes.
-//! Incremental backups from the change log instead add *layers* of segments on top of the ranges. Backups share
-//! segments.
+//! *segments*: one with all its records, then one for each *walk* that found changes. Incremental backups from the
+//! change log instead add *layers* of segments on top of the ranges. Backups share segments.
 //!
 //! From the bottom up: `envelope`, `folder`, `repository`, `lock`, `manifest`, `timeline`, `segment`, `layer` and
 //! `scrub` are the storage; `cluster` is the interface to the nodes; `changes`, `majority`, `export` and `import` move

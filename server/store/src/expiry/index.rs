@@ -1,5 +1,4 @@
-//! The state of a shard's expiry index (its records by the time at which they are due for purging), and the changes
-//! that writes make to it.
+//! The state of a shard's expiry index, and the changes that writes make to it.
 //!
 //! Every commit of records stores an index header with the shard's *position*, the sequence number of its last change.
 //! Release 0.3.0 advances the position but ignores the header, so an index that it has left stale is detected and
