@@ -2,8 +2,7 @@
 //! delayed attempt from undoing later writes (`docs/design/writes.md`, "Late attempts").
 //!
 //! Each attempt of a write has a *limit*: the highest clock (write timestamp) that its version may get. A retry raises
-//! the record's *write fence*, the lower bound for new clocks, above the limits of its earlier attempts, so replicas
-//! refuse those.
+//! the record's write fence above the limits of its earlier attempts, so replicas refuse those.
 
 use core::{
     ops::Deref,
