@@ -316,6 +316,9 @@ pub enum MergeKind {
     Write,
     /// It confirms a retry whose value is not its newest. The replica logs a [`crate::watch::Notice`].
     Retry(OpTag),
+    /// A touch that extends to this expiry, at its coordinator only. If updates have replaced the value since the touch
+    /// read it, the replica extends them too, and replies with its record.
+    Touch(u64),
 }
 
 impl Minted {

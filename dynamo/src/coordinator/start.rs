@@ -126,6 +126,7 @@ pub(super) fn begin(
         has_new_calls: false,
         wake_at: None,
         touch_receipt: None,
+        touches_until: None,
     };
     let stage = start(&mut state, shared)?;
     Ok(PendingOperation { state, stage })

@@ -130,6 +130,8 @@ pub(super) struct OperationState {
     pub(super) wake_at: Option<Tick>,
     /// For a touch that writes a new version: the receipt of its read.
     pub(super) touch_receipt: Option<Box<Receipt>>,
+    /// For a touch that has extended a plain value: its expiry.
+    pub(super) touches_until: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -402,6 +404,7 @@ impl OperationState {
         shared.counters.repairs += 1;
         let (view, store_key, kind) = (self.route.view, self.operation.address.store_key, MergeKind::Repair);
         shared.effects.push(if self.route.is_me(replica) {
+            let kind = call.and(self.touches_until).map_or(kind, MergeKind::Touch);
             Effect::LocalWrite { call, operation: WriteOperation::Merge { view, store_key, record, kind } }
         } else {
             let operation = ReplicaRequest { view, store_key, action: ReplicaAction::Merge { record, kind } };

@@ -74,6 +74,9 @@ impl Replica {
             WriteOperation::Merge { record, kind: MergeKind::Write | MergeKind::Retry(_), .. } => {
                 work.merge(stored, &record, Source::Write)
             }
+            WriteOperation::Merge { record, kind: MergeKind::Touch(expires), .. } => {
+                work.merge(stored, &record, Source::Touch(expires))
+            }
             WriteOperation::Merge { record, .. } | WriteOperation::Rebuild { record: Some(record), .. } => {
                 work.merge(stored, &record, Source::Repair)
             }

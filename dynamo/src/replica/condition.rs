@@ -22,9 +22,9 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Resul
         return Err(if is_certain { conflict } else { conflict.after_another() });
     }
     // A touch adds no version, so it may have moved the expiry that the write inherits.
-    if inherits_expiry(write) {
+    if is_inherited(write.expires) {
         let present = object.present(write.rule, hlc::clock_of(write.wall_ms));
-        write.expires = present.map(|version| version.expires).fold(write.expires, u64::max);
+        write.expires = inherited_expiry(present.map(|version| version.expires).fold(write.expires, u64::max));
     }
     Ok(())
 }
@@ -32,7 +32,7 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Resul
 impl Write {
     /// Whether it could undo an acknowledged touch, and so end the key early.
     pub(crate) fn may_undo_touch(&self) -> bool {
-        inherits_expiry(self)
+        is_inherited(self.expires)
             && !self.fencing.is_caught_up
             && self.fencing.condition.is_some_and(|it| it.may_lack_touch)
     }
@@ -46,8 +46,20 @@ pub(super) fn unknown_expiry() -> Failure {
     )
 }
 
-fn inherits_expiry(write: &Write) -> bool {
-    write.expires != 0 && write.expires == inherited_expiry(write.expires)
+/// Extends the values that have inherited their expiry since a touch read `touched`. Returns whether there were any.
+pub(super) fn extend_updates(object: &mut Object, touched: &Object, expires: u64) -> bool {
+    let mut has_extended = false;
+    for version in object.versions.iter_mut().filter(|version| !touched.context.covers(version.dot)) {
+        if version.content.bytes().is_some() && is_inherited(version.expires) && version.expires < expires {
+            version.expires = inherited_expiry(expires);
+            has_extended = true;
+        }
+    }
+    has_extended
+}
+
+fn is_inherited(expires: u64) -> bool {
+    expires != 0 && expires == inherited_expiry(expires)
 }
 
 /// Whether the object still lists every operation that was overwritten after this clock. The oldest are dropped first.

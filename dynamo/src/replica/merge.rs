@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{
     ReplicaReply, Rows,
     apply::{PreviousRecord, Work, is_deleted},
+    condition,
 };
 use crate::{
     bug::{self, Bug},
@@ -48,6 +49,7 @@ pub(super) enum Source {
     Write,
     Repair,
     Import,
+    Touch(u64),
 }
 
 /// The versions of `object` that `other` does not hold, or holds with another revision.
@@ -107,11 +109,14 @@ impl<R: Rows> Work<'_, R> {
         let is_conflict = newest(&object) < clock || if has_news { is_concurrent } else { has_removed };
         self.replica.report =
             MergeReport { arrived, overwritten, is_conflict, has_siblings: object.versions.len() > 1, adopted: None };
+        let has_extended =
+            matches!(source, Source::Touch(expires) if condition::extend_updates(&mut object, &incoming, expires));
         object.forget(self.replica.limits.memory);
         let merged = Bytes::from(record::encode(&address, &object));
         self.replica.report.adopted = (merged == bytes).then(|| merged.clone());
         let reply = match new {
             Some(_) => ReplicaReply::Record(merged.clone()),
+            None if has_extended => ReplicaReply::Record(merged.clone()),
             None if source == Source::Write && object.reveals_missed_write() => {
                 ReplicaReply::Digest(record::digest(&merged))
             }

@@ -149,7 +149,7 @@ impl LoggedWrite {
                 writes.push(logged);
             }
             (WriteOperation::Merge { store_key, record, kind, .. }, ReplicaReply::Stored | ReplicaReply::Digest(_)) => {
-                let is_copy = *kind == MergeKind::Repair;
+                let is_copy = matches!(kind, MergeKind::Repair | MergeKind::Touch(_));
                 let write = match report.adopted.clone() {
                     Some(adopted) => Self { is_copy, ..Self::new(*store_key, adopted) },
                     None => Self::received(*store_key, record, is_copy),

@@ -1,5 +1,6 @@
 """At the default level, an update applies once, and nodes that never held a key neither report nor delete it."""
 
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -121,3 +122,20 @@ def test_an_update_through_an_owner_that_missed_a_touch_does_not_undo_it() -> No
         cluster.heal()
         db.update(key, lambda _: "jam", level="all")
         assert db.get(key, level="all").expires_at >= extended
+
+
+@pytest.mark.parametrize("rule", ["siblings", "lww"])
+def test_an_update_keeps_a_concurrent_touch(ring: Region, rule) -> None:
+    ring.db.ensure_bucket(rule, conflict_rule=rule)
+    # An attempt that timed out on a busy machine would be a failover.
+    updating, touching = (ring.connect(attempt_timeout=20).bucket(rule) for _ in range(2))
+    keys = [f"touched{number}" for number in range(60)]
+    with ThreadPoolExecutor(1) as pool:
+        for number, key in enumerate(keys):
+            updating.put(key, "old", ttl=3_600, level="all")
+            update = pool.submit(updating.update, key, lambda _: "new")
+            time.sleep(number % 20 * 0.0003)
+            assert touching.touch(key, 86_400)
+            update.result()
+    # The coordinator's own copy may be written after the touch is acknowledged.
+    wait_for(lambda: all(touching.get(key, level="all").expires_at.timestamp() > time.time() + 7_200 for key in keys))

@@ -393,7 +393,7 @@ impl ReadStage {
     }
 
     /// Extends what was read, unless a get would find nothing.
-    fn touch(&mut self, expires: u64, rule: ConflictRule, state: &OperationState) {
+    fn touch(&mut self, expires: u64, rule: ConflictRule, state: &mut OperationState) {
         let (Some(Merged { object, encoded }), now) = (&mut self.merged, hlc::clock_of(state.now_wall_ms)) else {
             return;
         };
@@ -402,6 +402,7 @@ impl ReadStage {
             return;
         }
         *encoded = None;
+        state.touches_until = Some(expires);
     }
 
     /// The merge of what was read, and the owners that have it, if they are no majority.

@@ -74,6 +74,16 @@ impl WriteBackStage {
         self.pending.remove(replica);
         match result {
             PeerCallResult::Answered(ReplicaReply::Stored) => self.holders.insert(replica),
+            // A touch has extended an update that has replaced its value here, so the other owners need that too.
+            PeerCallResult::Answered(ReplicaReply::Record(record)) if state.route.is_me(replica) => {
+                if let Some((outcome, receipt, _)) = self.reply.take() {
+                    let read = ReadResult { outcome, receipt, record, holders: ReplicaSet::NONE };
+                    return Transition::WriteBack(Box::new(read));
+                }
+                for other in self.quorums.replicas().iter().filter(|other| *other != replica) {
+                    state.repair(other, None, record.clone(), shared);
+                }
+            }
             PeerCallResult::Answered(ReplicaReply::Stale(view))
                 if shared.observe_reported_view(&view, state) && !state.is_answered =>
             {

@@ -312,7 +312,7 @@ fn an_update_that_inherits_an_expiry_keeps_a_touch() {
     let update = conditional(Write { expires: inherited_expiry(read), ..write(2, context_of(&object), 20) }, None);
     assert!(object.touch(hlc::clock_of(15), touched));
     mint_on(&mut object, &mut actors, update).unwrap();
-    assert_eq!(object.versions[0].expires, touched);
+    assert_eq!(object.versions[0].expires, inherited_expiry(touched));
 }
 
 #[test]
