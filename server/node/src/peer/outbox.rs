@@ -54,7 +54,6 @@ pub(crate) struct Outbox<T> {
 
 #[derive(Debug)]
 pub(crate) struct Waiting<T> {
-    /// The operation.
     pub(crate) item: T,
     /// The size that counts toward the byte limits.
     pub bytes: usize,

@@ -115,7 +115,6 @@ struct Client {
 pub struct CallOptions {
     /// How many nodes have forwarded the request.
     pub(crate) hops: u8,
-    /// The deadline of the request.
     pub(crate) deadline: Tick,
     /// The trace that the request belongs to.
     pub trace: Option<TraceContext>,
@@ -163,7 +162,6 @@ struct State {
     results: Vec<ReplicaReply>,
     /// Writes of this round, by shard.
     submissions: Vec<Vec<Submission>>,
-    /// Hints of this round.
     hints: Vec<HintSubmission>,
     /// The connection whose operations begin in this step.
     flow: Flow,
@@ -447,7 +445,6 @@ impl Driver {
         self.busy_poll.run(&self.node.is_polling).await;
     }
 
-    /// Pings a node.
     pub fn ping_peer(&self, node: NodeIndex) {
         self.links(|links| links.probe(node).notify_one());
     }
