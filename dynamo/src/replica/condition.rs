@@ -50,7 +50,8 @@ pub(super) fn unknown_expiry() -> Failure {
 pub(super) fn extend_updates(object: &mut Object, touched: &Object, expires: u64) -> bool {
     let mut has_extended = false;
     for version in object.versions.iter_mut().filter(|version| !touched.context.covers(version.dot)) {
-        if version.content.bytes().is_some() && is_inherited(version.expires) && version.expires < expires {
+        let is_plain = version.content.bytes().is_some() && !version.is_state() && !version.is_emptied();
+        if is_plain && is_inherited(version.expires) && version.expires < expires {
             version.expires = inherited_expiry(expires);
             has_extended = true;
         }

@@ -80,6 +80,7 @@ impl WriteBackStage {
                     let read = ReadResult { outcome, receipt, record, holders: ReplicaSet::NONE };
                     return Transition::WriteBack(Box::new(read));
                 }
+                shared.stream(state, &record);
                 for other in self.quorums.replicas().iter().filter(|other| *other != replica) {
                     state.repair(other, None, record.clone(), shared);
                 }

@@ -332,3 +332,18 @@ fn a_replica_that_may_lack_a_touch_passes_on_no_expiry_until_it_has_caught_up() 
         assert_eq!(operations(&object), [if is_stored { 2 } else { 1 }].into());
     }
 }
+
+#[test]
+fn a_touch_extends_only_the_values_that_have_inherited_an_expiry_since_its_read() {
+    let (read, touched) = (hlc::clock_of(100), hlc::clock_of(200));
+    let emptied = crate::version::EXPIRES_EMPTIED;
+    for (expires, expected) in [(inherited_expiry(read), inherited_expiry(touched)), (read, read), (emptied, emptied)] {
+        let (mut object, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+        mint_on(&mut object, &mut actors, Write { expires: read, ..write(1, MintBasis::Local, 10) }).unwrap();
+        let seen = object.clone();
+        mint_on(&mut object, &mut actors, write(2, MintBasis::Local, 20)).unwrap();
+        object.versions[0].expires = expires;
+        assert_eq!(crate::replica::condition::extend_updates(&mut object, &seen, touched), expected != expires);
+        assert_eq!(object.versions[0].expires, expected);
+    }
+}
