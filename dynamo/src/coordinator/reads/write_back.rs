@@ -80,10 +80,6 @@ impl WriteBackStage {
                     let read = ReadResult { outcome, receipt, record, holders: ReplicaSet::NONE };
                     return Transition::WriteBack(Box::new(read));
                 }
-                shared.stream(state, &record);
-                for other in self.quorums.replicas().iter().filter(|other| *other != replica) {
-                    state.repair(other, None, record.clone(), shared);
-                }
             }
             PeerCallResult::Answered(ReplicaReply::Stale(view))
                 if shared.observe_reported_view(&view, state) && !state.is_answered =>
@@ -126,6 +122,10 @@ impl WriteBackStage {
                 let failure = self.failure(state).lost();
                 self.fail(failure, state, shared);
                 Transition::End
+            }
+            // Only this node's replica can tell whether an update has replaced the value since the touch read it.
+            Verdict::Reached if state.touches_until.is_some() && self.pending.contains(ReplicaIndex::FIRST) => {
+                Transition::Wait
             }
             Verdict::Reached => {
                 if let Some((outcome, receipt, record)) = self.reply.take() {

@@ -431,3 +431,26 @@ fn an_atomic_read_fails_if_it_can_write_to_no_majority() {
     assert_eq!((failure.code, failure.need, failure.got), (ErrorCode::Unavailable, 2, 1));
     assert!(failure.retryable && !failure.maybe_applied && desk.is_done());
 }
+
+#[test]
+fn a_touch_is_acknowledged_only_once_the_update_that_has_replaced_its_value_is_extended_on_a_majority() {
+    let mut desk = TestCoordinator::new(3, 3);
+    desk.ask(Level::Available, Action::touch(60_000));
+    let mut read = written(1, "milk");
+    read.versions[0].expires = crate::hlc::clock_of(WALL_MS + 1_000);
+    let (local, reader) = (desk.local_read(), desk.read_at(1));
+    desk.answer_local(local, found(&read));
+    desk.answer(reader, found(&read));
+    let own = desk.take(|effect| match effect {
+        Effect::LocalWrite { call, .. } => *call,
+        _ => None,
+    });
+    desk.store_at(1);
+    desk.store_at(2);
+    assert!(!desk.has_reply(), "an update may have replaced the value here");
+
+    let extended = record_of(&overwritten(&read, 1, value("tea")));
+    desk.step(Input::LocalWrite { call: own, outcome: ReplicaReply::Record(extended.clone()) });
+    assert!(!desk.has_reply(), "no other owner has the extended update");
+    assert_eq!([1, 2].map(|node| desk.merge_at(node).1), [extended.clone(), extended]);
+}
