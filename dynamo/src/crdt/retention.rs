@@ -107,6 +107,8 @@ pub struct Retention {
     /// The clock at which the first attempt in doubt was sent; 0 if the client does not report it.
     pub since: u64,
     pub has_idempotency_key: bool,
+    /// Whether an owner or a region may hold versions that the coordinator has not merged.
+    pub is_partitioned: bool,
     /// The idempotency key, from cluster version 5 on.
     pub key: Option<IdempotencyKey>,
 }

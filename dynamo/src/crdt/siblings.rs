@@ -9,7 +9,7 @@
 //! treat it like a tombstone. It is always merged, because it records what was removed.
 
 use alloc::{collections::BTreeSet, vec::Vec};
-use core::{cmp::Reverse, mem};
+use core::mem;
 
 use bytes::Bytes;
 
@@ -34,7 +34,7 @@ use crate::{
 const EXPIRED_KEPT: usize = 3;
 
 /// How long an expired version whose TTL was shortened is kept at least. It tells the expired content from the rest in
-/// the versions of a node that is cut off meanwhile. Every update replicates it for that long.
+/// the versions of a node that has missed the new TTL. Every update replicates it for that long.
 const SHORTENED_KEPT_MS: u64 = 3_600_000;
 
 /// The joined CRDT state of a key at a given time.
@@ -296,26 +296,34 @@ impl JoinedState {
         self.state.record_expiry(attempt, expiry_before, expiry, &endings);
         self.state.record_fallback_put(update, attempt);
         let updated = Updated { retained, ..Updated::new(&self.state, expiry.expires()) };
-        Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })
+        Ok(if is_new && clears {
+            updated
+        } else {
+            Updated { kept: self.kept(now, attempt.retention.is_partitioned), ..updated }
+        })
     }
 
     /// The versions of earlier incarnations that may have expired only by this node's clock. However far ahead that is,
     /// a version has expired for everybody once its whole TTL has passed since the new incarnation began.
-    fn kept(self, now: u64) -> Vec<Version> {
-        let Self { state, expired, .. } = self;
+    ///
+    /// During a partition, the oldest with a shortened TTL stay however long it lasts: those that were kept when it
+    /// began, and the one that was live then. The other side may be updating that one.
+    fn kept(self, now: u64, is_partitioned: bool) -> Vec<Version> {
+        let Self { state, mut expired, .. } = self;
+        expired.retain(|part| {
+            part.version.is_expired(now) && !part.version.is_demoted() && !part.state.is_related(&state)
+        });
+        expired.sort_by_key(|part| part.version.expires);
+        let shortened = expired.extract_if(.., |part| is_partitioned && part.lifetime.shortened != 0);
+        let oldest: Vec<Part> = shortened.take(EXPIRED_KEPT + 1).collect();
         let may_live = |Part { version, state: own, lifetime, .. }: &Part| {
             // A touch may have extended it.
             let ttl = own.ttl.max(version.expires.saturating_sub(version.clock));
             let ttl = if lifetime.shortened == 0 { ttl } else { ttl.max(clock_of(SHORTENED_KEPT_MS)) };
-            version.is_expired(now)
-                && !version.is_demoted()
-                && !own.is_related(&state)
-                && now < state.born.saturating_add(ttl)
+            now < state.born.saturating_add(ttl)
         };
-        let mut kept: Vec<Version> = expired.into_iter().filter(may_live).map(|part| part.version).collect();
-        kept.sort_by_key(|version| Reverse(version.expires));
-        kept.truncate(EXPIRED_KEPT);
-        kept
+        let newest = expired.into_iter().rev().filter(may_live).take(EXPIRED_KEPT);
+        newest.chain(oldest).map(|part| part.version).collect()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     crdt::{
         Kind, Value,
         retention::Bounds,
-        siblings::JoinedState,
+        siblings::{JoinedState, Updated},
         update::{Attempt, Change, Update},
     },
     hlc::clock_of,
@@ -115,6 +115,30 @@ fn an_update_after_an_expiry_that_its_replica_missed_survives_alone() {
         mint(&mut restarted, &mut b, &addition(kind, "newer"), 5_000, 0);
         restarted.merge(&stale);
         assert_eq!(found(&restarted, kind, 5_000), Some((4, 0)));
+    }
+}
+
+#[test]
+fn an_update_behind_a_long_partition_brings_back_no_expired_content() {
+    for kind in KINDS {
+        let ([mut a, mut b], stale, mut object) = diverged(kind, 0, 0);
+        for now in (1..=20).map(|life| clock_of(life * 86_400_000)) {
+            let expire = Update { kind, changes: Vec::new() };
+            for (update, now, expires) in [(addition(kind, "new"), now, 0), (expire, now + 1, now + 100)] {
+                let mut attempt = Attempt { clock: now, ..b.attempt(OpId::NONE, false) };
+                attempt.retention.is_partitioned = true;
+                let Updated { content, expires, kept, .. } =
+                    JoinedState::of(&object, now).update(&update, &attempt, now, expires).unwrap();
+                object.versions = kept;
+                object.versions.sort_by_key(|version| version.dot);
+                object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock: now, expires, content });
+            }
+            assert!(object.versions.len() <= 8);
+            let mut merged = stale.clone();
+            mint(&mut merged, &mut a, &addition(kind, "late"), now, 0);
+            merged.merge(&object);
+            assert_eq!(found(&merged, kind, now + 2).map(|(count, _)| count), Some(2));
+        }
     }
 }
 
