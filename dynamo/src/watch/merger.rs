@@ -375,6 +375,7 @@ impl Merger {
         self.reported_epoch = self.reported_epoch.max(page.epoch);
         let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
         let (was_read, is_backlog) = (cursor.log != UNREAD, cursor.read_until == 0);
+        let has_evicted_unseen = cursor.contact != Contact::Live && cursor.log == page.log && page.from > cursor.next;
         let is_gap = cursor.advance(turn, &page, self.time_ms) && !is_excused;
         if is_gap && was_read && !self.is_running {
             return self.start_over();
@@ -439,6 +440,7 @@ impl Merger {
         }
         if is_gap && self.is_running {
             self.skipped = self.skipped.max(page.highest_clock);
+            self.is_incomplete |= has_evicted_unseen && self.may_hide_sloppy_write(node);
             self.open_gap(node);
         }
         if page.epoch == self.layout.epoch {
@@ -671,6 +673,14 @@ impl Merger {
         !self.gaps.is_empty()
             && self.gaps.len() + announced().count() >= self.majority
             && self.partitions().any(is_lost)
+    }
+
+    /// Whether a write that this node has evicted while it was out of reach may be in no log that the watch has read.
+    /// Behind a partition, it may have been acknowledged with a fallback, and the other owners log no late copy. The
+    /// watch of a segment does not read fallbacks.
+    fn may_hide_sloppy_write(&self, node: u64) -> bool {
+        let has_fallbacks = read_members(&self.layout).count() > usize::from(self.layout.replicas);
+        has_fallbacks && (!self.segment.is_whole() || self.gaps.iter().any(|other| *other != node))
     }
 
     fn start_sweep(&mut self) {

@@ -34,6 +34,8 @@ struct Node {
     log: u64,
     changes: Vec<StoredChange>,
     notices: Vec<crate::watch::Notice>,
+    /// The position up to which changes were evicted.
+    evicted: u64,
     is_cut: bool,
     is_writing: bool,
     has_view_fence: bool,
@@ -112,7 +114,7 @@ impl World {
         let (request, last) = (self.merger.ask(id(at)), node.changes.len() as u64);
         let from = match request.log {
             0 => last,
-            log if log == node.log => request.after,
+            log if log == node.log => request.after.max(node.evicted),
             _ => 0,
         };
         let page = Page {
@@ -410,6 +412,20 @@ fn a_gap_that_ends_when_the_connection_breaks_is_noticed() {
         world.poll();
         assert!(world.merger.is_incomplete());
     });
+}
+
+#[test]
+fn a_write_that_an_owner_and_a_fallback_have_evicted_behind_a_partition_ends_the_watch() {
+    for (evicting, is_incomplete) in [(&[0, 3][..], true), (&[0], false)] {
+        let mut world = World::new(5);
+        [0, 3].into_iter().for_each(|node| world.nodes[node].is_cut = true);
+        world.poll();
+        world.log(&[0, 3], &version(1, 0));
+        evicting.iter().for_each(|node| world.nodes[*node].evicted = 1);
+        [0, 3].into_iter().for_each(|node| world.nodes[node].is_cut = false);
+        world.wait(CONCURRENT_WAIT_MS);
+        assert_eq!((world.merger.is_incomplete(), world.shown.is_empty()), (is_incomplete, is_incomplete));
+    }
 }
 
 #[test]

@@ -131,3 +131,14 @@ fn a_token_remembers_which_owners_are_new_until_the_segment_has_moved() {
     assert_eq!(world.shown, [1]);
     assert!(world.merger.token().newcomers.is_empty());
 }
+
+#[test]
+fn a_write_that_a_single_owner_has_evicted_behind_a_partition_ends_the_watch() {
+    let mut world = World::of_segment();
+    world.nodes[0].is_cut = true;
+    world.poll();
+    world.log(&[0, 7], &version_in(0, 1));
+    (world.nodes[0].evicted, world.nodes[0].is_cut) = (1, false);
+    world.poll();
+    assert!(world.merger.is_incomplete());
+}
