@@ -81,6 +81,9 @@ struct Put @0x93cd47a1e6085bf2 {
   # With `ifAbsent`: the caller waits for a lock. The put also fails while another caller has waited longer, and the
   # error's `retryAfterMs` says when to try again. A bucket that evicts refuses it.
   attempt @14 :Attempt;
+  expiresBy @15 :UInt64;
+  # With a context in a strong bucket: also fail with `conflict` if a touch has moved `Sibling.expires` beyond this
+  # clock. 0: no such condition. Nodes before cluster version 5 ignore it.
 }
 
 struct Attempt @0xe7b2c94a1d58f036 {
@@ -184,6 +187,8 @@ struct Delete @0xfb3092d5c7e8614a {
   opSequence @5 :UInt64;
   seenClock @6 :UInt64;
   attempt @7 :Attempt;
+  expiresBy @8 :UInt64;
+  # As in `Put`.
 }
 
 struct Operation @0xe47b0c96a5d1f382 {

@@ -39,6 +39,9 @@ const EXPIRED: [u8; 2] = [0, 6];
 /// Precedes the arguments of [`undelete`].
 const UNDELETE: [u8; 2] = [0, 7];
 
+/// Precedes the arguments of [`untouched`].
+const UNTOUCHED: [u8; 2] = [0, 9];
+
 /// Precedes a [`GuardSummary`].
 const GUARD_MARK: u64 = u64::from_le_bytes(*b"guarded:");
 
@@ -79,12 +82,20 @@ impl Action {
         Self::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms }
     }
 
+    /// Removes the condition of [`untouched`], for a node that does not know it.
+    pub fn ignore_touches(&mut self) {
+        if let Self::Put { basis: Basis::Context(token), .. } | Self::Delete { basis: Basis::Context(token), .. } = self
+        {
+            *token = token.slice_ref(split_untouched(token).0);
+        }
+    }
+
     /// Whether its condition names no version, so that a late attempt can still succeed after a conflict.
     pub fn expects_no_version(&self) -> bool {
         let (Self::Put { basis, .. } | Self::Delete { basis, .. }) = self else { return self.is_conditional() };
         of(basis) == ABSENT
             || undelete_of(of(basis)).is_some()
-            || covered(of(basis)).is_ok_and(|covered| covered.is_empty())
+            || covered(split_untouched(of(basis)).0).is_ok_and(|covered| covered.is_empty())
     }
 }
 
@@ -125,6 +136,18 @@ pub fn undelete_of(token: &[u8]) -> Option<(Undelete, u64)> {
         .into_iter()
         .find(|it| *it as u8 == *step)?;
     Some((step, u64::from_be_bytes(clock.try_into().ok()?)))
+}
+
+/// The context of a write in a strong bucket that depends on the expiry that was read. A touch keeps the version, so the
+/// write also conflicts if the value expires after the clock `expires`.
+pub fn untouched(token: &[u8], expires: u64) -> Bytes {
+    [&UNTOUCHED[..], &expires.to_be_bytes(), token].concat().into()
+}
+
+/// The arguments of [`untouched`]; any other token with 0.
+pub fn split_untouched(token: &[u8]) -> (&[u8], u64) {
+    let arguments = token.strip_prefix(&UNTOUCHED).and_then(<[u8]>::split_first_chunk);
+    arguments.map_or((token, 0), |(expires, token)| (token, u64::from_be_bytes(*expires)))
 }
 
 /// The token of a basis; empty if it has none.

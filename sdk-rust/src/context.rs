@@ -41,6 +41,12 @@ impl Context {
         Ok(Self(bytes))
     }
 
+    /// For a write in a strong bucket that depends on the expiry that was read: it also conflicts with a later touch.
+    #[doc(hidden)]
+    pub fn untouched(&self, expires: u64) -> Self {
+        Self(token::untouched(&self.0, expires))
+    }
+
     /// Returns whether this is the empty context.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

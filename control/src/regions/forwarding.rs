@@ -210,13 +210,14 @@ impl<H: Host> Replicator<H> {
             }
             self.host.sleep(RETRY_MS).await;
         }
-        let (operations, link) = (operations.to_vec(), self.link(primary).ok());
+        let (mut operations, link) = (operations.to_vec(), self.link(primary).ok());
         let request = if self.host.versions().cluster >= Feature::Deadlines.since() {
             // In the primary's time, because the clocks of two regions need not agree.
             let clock = link.as_ref().and_then(|link| link.clock.get());
             let (wall_ms, at) = clock.unwrap_or_else(|| (self.host.wall_ms(), self.host.now()));
             Request::ExecuteBy { operations, budget_ms, deadline_ms: wall_ms.saturating_add(deadline.since(at)) }
         } else {
+            operations.iter_mut().for_each(|operation| operation.action.ignore_touches());
             Request::Execute { operations, budget_ms }
         };
         let reply = match self.before(deadline, self.ask_region(primary, request)).await? {

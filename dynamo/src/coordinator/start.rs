@@ -45,7 +45,7 @@ use crate::{
     ring::LookupError,
     tick::Tick,
     token,
-    version::Content,
+    version::{Content, put::ReadContext},
 };
 
 /// The maximum number of restarts of an operation, each under a newer view. This lets the maximum number of active
@@ -401,9 +401,13 @@ fn expected(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Expe
     if token::of(basis) == token::ABSENT {
         return Ok(Expected::NoValue(None));
     }
-    match open_basis(basis, store_key, shared)? {
+    match basis {
         Basis::Local => Ok(Expected::Anything),
-        Basis::Context(seen) => Ok(Expected::Version(seen.context)),
+        Basis::Context(token) => {
+            let (sealed, expires) = token::split_untouched(token);
+            let context = open_token(sealed, store_key, shared)?.context;
+            Ok(Expected::Version { context, expires_by: Some(expires).filter(|clock| *clock != 0) })
+        }
         Basis::Beside => Err(Failure::new(
             ErrorCode::InvalidRequest,
             "a strong bucket has no siblings; nothing was done. Write with the context from a read, or only if the \
@@ -510,13 +514,14 @@ fn open_basis(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Mi
         Basis::Local => Ok(MintBasis::Local),
         Basis::Beside => Ok(MintBasis::Beside),
         Basis::Context(sealed) if **sealed == token::ABSENT => Err(needs_strong_bucket()),
-        Basis::Context(sealed) => {
-            let open = |key| token::open(key, store_key, sealed);
-            let opened = open(&shared.config.token_key);
-            let others = || shared.config.accepted_token_keys.iter().find_map(|key| open(key).ok());
-            opened.or_else(|error| others().ok_or(error)).map(MintBasis::Context).map_err(|error| error.failure())
-        }
+        Basis::Context(sealed) => open_token(sealed, store_key, shared).map(MintBasis::Context),
     }
+}
+
+fn open_token(sealed: &[u8], store_key: &StoreKey, shared: &Shared) -> Result<ReadContext, Failure> {
+    let open = |key| token::open(key, store_key, sealed);
+    let others = || shared.config.accepted_token_keys.iter().find_map(|key| open(key).ok());
+    open(&shared.config.token_key).or_else(|error| others().ok_or(error)).map_err(|error| error.failure())
 }
 
 /// The clock at which a value with this time to live expires; 0 for never.

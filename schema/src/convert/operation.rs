@@ -157,7 +157,11 @@ pub fn encode_operation(mut wire: wire::operation::Builder<'_>, operation: &Oper
                 match basis {
                     Basis::Local => {}
                     Basis::Beside => put.set_beside(true),
-                    Basis::Context(context) => put.set_context(context),
+                    Basis::Context(context) => {
+                        let (context, expires_by) = token::split_untouched(context);
+                        put.set_context(context);
+                        put.set_expires_by(expires_by);
+                    }
                 }
             } else {
                 // Not `ifAbsent`: a node of the first release refuses this context, but would ignore that field and
@@ -187,7 +191,9 @@ pub fn encode_operation(mut wire: wire::operation::Builder<'_>, operation: &Oper
             delete.set_bucket(bucket);
             delete.set_key(key);
             if let Basis::Context(context) = basis {
+                let (context, expires_by) = token::split_untouched(context);
                 delete.set_context(context);
+                delete.set_expires_by(expires_by);
             }
             delete.set_op_client(op_id.client);
             delete.set_op_sequence(op_id.sequence);
@@ -368,7 +374,7 @@ impl Reading {
 
     fn put(&mut self, put: wire::put::Reader<'_>) -> Result<Draft, Refusal> {
         // `None` for a put-if-absent.
-        let basis = match (self.context(put.get_context())?, put.get_beside()) {
+        let basis = match (self.context(put.get_context(), put.get_expires_by())?, put.get_beside()) {
             (None, false) if put.get_if_absent() => None,
             (_, _) if put.get_if_absent() => {
                 return Err(
@@ -448,7 +454,7 @@ impl Reading {
     }
 
     fn delete(&mut self, delete: wire::delete::Reader<'_>) -> Result<Draft, Refusal> {
-        let basis = self.context(delete.get_context())?.map_or(Basis::Local, Basis::Context);
+        let basis = self.context(delete.get_context(), delete.get_expires_by())?.map_or(Basis::Local, Basis::Context);
         Ok(Draft {
             idempotency_key: None,
             bucket: self.bucket(delete.get_bucket())?,
@@ -491,9 +497,10 @@ impl Reading {
         self.bytes("key", Ok(key), KEY_BYTES_MAX)
     }
 
-    fn context(&mut self, context: capnp::Result<&[u8]>) -> Result<Option<Span>, Refusal> {
+    fn context(&mut self, context: capnp::Result<&[u8]>, expires_by: u64) -> Result<Option<Span>, Refusal> {
         match context {
             Ok([]) => Ok(None),
+            Ok(context) if expires_by != 0 => self.context(Ok(&token::untouched(context, expires_by)), 0),
             context => {
                 let context = self.bytes("context", context, CONTEXT_BYTES_MAX)?;
                 // Nodes forward the reaper's deletes to each other.

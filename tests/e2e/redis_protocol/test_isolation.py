@@ -62,6 +62,21 @@ def test_a_command_that_keeps_the_expiry_keeps_a_concurrent_touch(
     assert call.pipeline([["EXPIREAT", "k", soon], change.split(), ["EXPIRETIME", "k"]])[2] == soon
 
 
+def test_a_command_that_depends_on_the_expiry_sees_a_concurrent_touch(cluster: Cluster, call: Connection) -> None:
+    with quorate.connect(cluster.endpoints, timeout=WAIT_SECONDS) as db, ThreadPoolExecutor() as pool:
+        for _ in range(50):
+            assert call("SET", "k", "v", "EX", 600) == "OK"
+            extended = pool.submit(call, "EXPIRE", "k", 3600, "GT")
+            assert db.bucket("data").touch("k", 7200)
+            assert extended.result() in (0, 1)
+            assert call("TTL", "k") > 7000
+
+            renamed = pool.submit(call, "RENAME", "k", "new")
+            is_touched = db.bucket("data").touch("k", 36_000)
+            if renamed.result() == "OK":
+                assert (call("TTL", "new") > 35_000) == is_touched
+
+
 @pytest.fixture
 def slow_cluster() -> Iterator[Cluster]:
     """It has the keys `OLD`, and needs seconds to delete them."""

@@ -221,7 +221,7 @@ impl PaxosRound {
     }
 
     fn note_contention(&self, decision: &Decision, state: &OperationState, shared: &mut Shared) {
-        let Some(Change { mutation: Mutation::Set(_, Expected::Version(_)), .. }) = self.change else { return };
+        let Some(Change { mutation: Mutation::Set(_, Expected::Version { .. }), .. }) = self.change else { return };
         let store_key = state.operation.address.store_key;
         match decision {
             Decision::Conflict { .. } => shared.registers.pauses.on_conflict(store_key, shared.now),

@@ -46,8 +46,11 @@ pub(in crate::coordinator) enum Mutation {
 pub(in crate::coordinator) enum Expected {
     Anything,
     NoValue(Option<Waiter>),
-    /// The version that a read returned with this context.
-    Version(CausalContext),
+    /// The version that a read returned with this context, unless a touch has extended it beyond `expires_by`.
+    Version {
+        context: CausalContext,
+        expires_by: Option<u64>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +100,7 @@ impl Change {
     /// Whether a conflict lasts, so that an attempt that is still in flight can't be applied later. A version never
     /// returns, but the absence of one may, and so may a sum within the bounds.
     pub(in crate::coordinator) fn is_conflict_final(&self) -> bool {
-        matches!(&self.mutation, Mutation::Set(_, Expected::Version(context)) if !context.is_empty())
+        matches!(&self.mutation, Mutation::Set(_, Expected::Version { context, .. }) if !context.is_empty())
     }
 }
 
@@ -210,7 +213,7 @@ impl Round {
 
     /// A touch keeps the version, so a put that [inherits](inherited_expiry) an expiry may have read an outdated one.
     fn expiry_of(&self, change: &Change) -> u64 {
-        let inherits = matches!(change.mutation, Mutation::Set(_, Expected::Version(_)))
+        let inherits = matches!(change.mutation, Mutation::Set(_, Expected::Version { .. }))
             && change.expires != 0
             && change.expires == inherited_expiry(change.expires);
         self.live().filter(|_| inherits).map_or(change.expires, |version| version.expires)
@@ -220,7 +223,10 @@ impl Round {
         match expected {
             Expected::Anything => true,
             Expected::NoValue(_) => self.live().is_none(),
-            Expected::Version(context) => *context == self.value.seen_value().context,
+            Expected::Version { context, expires_by } => {
+                let is_within = |limit: u64| self.live().is_none_or(|version| (1..=limit).contains(&version.expires));
+                *context == self.value.seen_value().context && expires_by.is_none_or(is_within)
+            }
         }
     }
 
@@ -247,7 +253,9 @@ impl Round {
 
     /// Whether a write takes a lock, or renews one by writing its holder again. An expired lock may have been stripped.
     fn locks(&self, change: &Change) -> bool {
-        let Mutation::Set(content, Expected::Version(_)) = &change.mutation else { return change.waiter().is_some() };
+        let Mutation::Set(content, Expected::Version { .. }) = &change.mutation else {
+            return change.waiter().is_some();
+        };
         change.expires != 0
             && self.value.versions.first().is_some_and(|version| version.op_id.is_lock())
             && self.live().is_none_or(|lock| lock.content == *content)

@@ -371,7 +371,8 @@ impl Queues {
         let get = self.bucket.get(key.clone()).timeout(deadline.left());
         let lookup = get.lookup().await.inspect_err(|error| self.note(error))?;
         let written_ms = lookup.siblings().last().map(|sibling| hlc::wall_ms_of(sibling.clock));
-        let version = Version { context: lookup.context().clone(), written_ms };
+        let expires = lookup.siblings().last().map_or(0, |sibling| sibling.expires);
+        let version = Version { context: lookup.context().clone(), written_ms, expires };
         let entry = match lookup.found() {
             Some(found) => {
                 let time = found.expires_at().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
@@ -390,8 +391,13 @@ impl Queues {
         version: Option<Version>,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let context =
-            version.map(|version| if version.written_ms.is_some() { version.context } else { Context::ABSENT });
+        let context = match version {
+            Some(Version { written_ms: None, .. }) => Some(Context::ABSENT),
+            Some(Version { context, expires, .. }) if state.is_expiry_observed && expires != 0 => {
+                Some(context.untouched(expires))
+            }
+            version => version.map(|version| version.context),
+        };
         let entry = state.entry().map(|entry| (entry.value.encode(), entry.expiry));
         let has_new_expiry = state.has_new_expiry;
         // A decoded hash can be many times the size of its value.

@@ -20,6 +20,8 @@ pub(crate) struct State {
     pub(crate) is_incremented: bool,
     /// Whether a command has replaced the expiry that was read, even by the same time.
     pub(crate) has_new_expiry: bool,
+    /// Whether any command's result has depended on the time at which the key expires.
+    pub(crate) is_expiry_observed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -73,6 +75,12 @@ impl State {
 
     pub(crate) fn expiry(&mut self) -> Expiry {
         self.entry().map_or(Expiry::Never, |entry| entry.expiry)
+    }
+
+    /// The time at which the key expires, in milliseconds since 1970.
+    pub(crate) fn expires_ms(&mut self) -> Option<i64> {
+        self.is_expiry_observed = true;
+        self.expiry().time_ms(self.now_ms)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

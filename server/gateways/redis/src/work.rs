@@ -40,12 +40,14 @@ pub(crate) enum Guard {
 }
 
 /// Identifies a key's state, for `WATCH`. The causal context alone is not enough, because it does not change when the
-/// key expires.
+/// key expires or is touched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) context: Context,
     /// The time of the value's write, if the key has a value.
     pub(crate) written_ms: Option<u64>,
+    /// The clock at which the value expires; 0 if it never does.
+    pub(crate) expires: u64,
 }
 
 #[derive(Default)]
@@ -69,7 +71,10 @@ impl Work {
         let observed = match &self.guard {
             Guard::None => None,
             Guard::Observe => version.map(|version| (version.clone(), state.entry().cloned())),
-            Guard::Require(required) if changes == 0 && version == Some(required) => None,
+            Guard::Require(required) if changes == 0 && version == Some(required) => {
+                state.is_expiry_observed = true;
+                None
+            }
             Guard::UnchangedSince(time_ms)
                 if changes == 0 && version.is_some_and(|it| it.precedes(*time_ms, state.now_ms)) =>
             {

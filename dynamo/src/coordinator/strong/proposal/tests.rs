@@ -187,9 +187,21 @@ fn a_put_that_inherits_an_expiry_keeps_a_touch_and_one_that_names_a_time_does_no
     for (expires, expected) in [(crate::operation::inherited_expiry(read), touched), (read, read), (0, 0)] {
         let mut value = Object::new();
         run(&mut value, RULES, &[Change { expires: read, ..set(1, NOW, "old", Expected::Anything) }]);
-        let seen = Expected::Version(value.seen_value().context);
+        let seen = Expected::Version { context: value.seen_value().context, expires_by: None };
         run(&mut value, RULES, &[Change { mutation: Mutation::Touch, ..add(2, NOW + 5, touched, false) }]);
         assert_eq!(run(&mut value, RULES, &[Change { expires, ..set(1, NOW + 9, "new", seen) }]), [STORED]);
         assert_eq!(value.versions[0].expires, expected);
+    }
+}
+
+#[test]
+fn a_write_that_depends_on_the_expiry_conflicts_with_a_touch() {
+    let read = clock_of(WALL_MS + 100);
+    for (touched, expected) in [(read, STORED), (read + 1, Some(Decision::Conflict { is_certain: true }))] {
+        let mut value = Object::new();
+        run(&mut value, RULES, &[Change { expires: read, ..set(1, NOW, "old", Expected::Anything) }]);
+        let seen = Expected::Version { context: value.seen_value().context, expires_by: Some(read) };
+        run(&mut value, RULES, &[Change { mutation: Mutation::Touch, ..add(2, NOW + 5, touched, false) }]);
+        assert_eq!(run(&mut value, RULES, &[set(1, NOW + 9, "new", seen)]), [expected]);
     }
 }

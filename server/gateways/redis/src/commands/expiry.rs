@@ -66,7 +66,8 @@ pub(super) fn expire(state: &mut State, arguments: &[Bytes], unit: Unit) -> Resu
     }
     let (expiry, now_ms) = (unit.expiry(integer(&arguments[0])?, state.now_ms)?, state.now_ms);
     let new = expiry.time_ms(now_ms).unwrap_or(i64::MAX);
-    let is_refused = match state.expiry().time_ms(now_ms) {
+    let old = if if_later || if_earlier { state.expires_ms() } else { state.expiry().time_ms(now_ms) };
+    let is_refused = match old {
         None => if_some || if_later,
         Some(old) => if_none || if_later && new <= old || if_earlier && new >= old,
     };
@@ -79,7 +80,7 @@ pub(super) fn persist(state: &mut State) -> bool {
 
 pub(super) fn remaining(state: &mut State, unit: Unit) -> Reply {
     let now_ms = state.now_ms;
-    Reply::Integer(match state.entry().map(|entry| entry.expiry.time_ms(now_ms)) {
+    Reply::Integer(match state.entry().is_some().then(|| state.expires_ms()) {
         None => -2,
         Some(None) => -1,
         Some(Some(time_ms)) => {
