@@ -131,7 +131,8 @@ exemptions! {
     WatchMinorityWrite: Choice,
         reason: "Nodes would have to log durably, including old repairs, and a watch would have to read every changed \
             key atomically, as the feed does.",
-        manual: "A watch can miss a write that no majority acknowledged, or deliver one that is lost later.";
+        manual: "A watch can miss a write that no majority acknowledged, if it was made at `one` or behind a partition \
+            and a node that has it then crashes. It can also deliver one that is lost later.";
     WatchSilentExpiry: Choice,
         reason: "Nothing is written when a value expires, so it stays the key's last event after it is stripped or reaped.",
         manual: "Expiry produces no event.";

@@ -29,7 +29,7 @@ use super::{
 use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The maximum number of versions that an update leaves: its own, and some expired ones.
-const VERSIONS_MAX: usize = 4;
+const VERSIONS_MAX: usize = 8;
 
 /// The calls of applications. Each makes one change.
 #[derive(Debug, Default)]

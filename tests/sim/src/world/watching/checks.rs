@@ -62,6 +62,8 @@ pub(super) struct Observed {
     pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
     losses: BTreeSet<usize>,
+    /// Those that have evicted it while the watch could not read them, since the last resume.
+    unseen_evictions: BTreeSet<usize>,
     /// The nodes that have announced a write (reported that it is coming) which they had not logged.
     announced: BTreeSet<usize>,
     /// How far the nodes' clocks were ahead, in seconds.
@@ -85,6 +87,7 @@ impl Observed {
         self.caught_up.clear();
         self.backlog.clear();
         self.failing_ms.clear();
+        self.unseen_evictions.clear();
     }
 
     fn may_be_old(&self, change: &StoredChange) -> bool {
@@ -102,6 +105,10 @@ impl Observed {
     pub(super) fn note_page(&mut self, node: usize, request: Request, page: &Page, now_us: u64, is_running: bool) {
         if is_running && (page.from > request.after || ![page.log, u64::MAX].contains(&request.log)) {
             self.losses.insert(node);
+        }
+        let is_unseen = self.failing_ms.contains_key(&node) || !self.read.contains_key(&node);
+        if is_running && is_unseen && request.log == page.log && page.from > request.after {
+            self.unseen_evictions.insert(node);
         }
         if !self.caught_up.remove(&node) || request.log != page.log {
             self.backlog.extend(page.changes.iter().map(|change| change.id));
@@ -232,6 +239,11 @@ impl World {
             [&observed.start, &token].iter().all(|it| it.needed.contains(&(identity(*node).0 as u64)))
                 && now_us >= 1_000 * since_ms + GAP_REPORTED_US
         });
+        // Behind a partition, an owner and a fallback may have acknowledged a write that no other log has.
+        let has_fallbacks = layouts().any(|layout| layout.members.len() > usize::from(layout.replicas));
+        let hides_sloppy_write =
+            has_fallbacks && !observed.unseen_evictions.is_empty() && (!watcher.segment.is_whole() || lost.len() > 1);
+        let is_lost = is_lost || hides_sloppy_write;
         if !(is_lost || is_given_up || holds_late || lacks_retry || observed.has_primary_moved || is_unconfirmed) {
             self.trace.line(self.now_us, || format!("{merger:?}"));
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
