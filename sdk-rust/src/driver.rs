@@ -208,6 +208,13 @@ impl Driver {
     fn input(self: &Rc<Self>, input: impl FnOnce(&mut Dispatcher, Instant)) {
         let (mut engine, now) = (self.engine(), Instant::now());
         input(&mut engine, now);
+        if engine.awaits_refill() {
+            drop(engine);
+            self.perform();
+            self.await_submissions();
+            self.pass();
+            return self.waker.borrow().wake_by_ref();
+        }
         let is_idle = engine.is_idle() && engine.leased_until.is_none();
         self.dispatch(engine, now);
         self.perform();

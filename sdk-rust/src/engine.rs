@@ -43,7 +43,7 @@ use dynamo::{
     hedging::HedgeBudget,
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
-    operation::{Operation, Reply},
+    operation::{Operation, Outcome, Reply},
 };
 use schema::convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, TraceContext, operation_bytes};
 
@@ -67,11 +67,7 @@ use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
-/// The number of calls that a send queue may have in flight regardless of batch size. The node works on one call while
-/// the client handles the other's replies and submits new operations.
-const CALLS_IN_FLIGHT_MIN: u32 = 2;
-
-/// Once `CALLS_IN_FLIGHT_MIN` calls are in flight, another batch is sent when it has this many operations: enough to amortize
+/// Beyond [`Traffic::calls_min`], another batch is sent when it has this many operations: enough to amortize
 /// the call's overhead, but few enough that the node always has the next batch while it works on one.
 const BATCH_WANTED: usize = 128;
 
@@ -286,6 +282,17 @@ impl Engine {
         }
     }
 
+    /// Whether several writes have just completed while others wait for a call. Their callers are about to submit more,
+    /// which can share that call if they get their results first.
+    pub(crate) fn awaits_refill(&self) -> bool {
+        let is_stored = |effect: &&Effect| {
+            matches!(effect, Effect::Complete { result: Ok(Reply { outcome: Outcome::Stored { .. }, .. }), .. })
+        };
+        let has_small_batch =
+            |link: &LinkId| (1..BATCH_WANTED).contains(&self.links[link.0].queues[Traffic::Writes].gathered.len());
+        self.dirty.iter().any(has_small_batch) && self.effects.iter().filter(is_stored).nth(1).is_some()
+    }
+
     /// The operations of a call to make, in the order in which their results are expected.
     pub(crate) fn operations(&self, call: u64) -> impl Iterator<Item = (&Operation, Attempt)> {
         self.entries(call).map(|entry| (&entry.submission.operation, entry.limits))
@@ -401,6 +408,11 @@ impl Engine {
         (self.backlog.in_flight(), waiting + self.queues.queued)
     }
 
+    /// The number of reads in flight, unless a write is too.
+    pub(crate) fn only_reads_in_flight(&self) -> Option<usize> {
+        (self.backlog.places(Kind::Write) == 0).then(|| self.backlog.places(Kind::Read))
+    }
+
     /// Starts an operation that was waiting or has just been submitted.
     fn start(&mut self, now: Instant, ticket: OperationTicket) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
@@ -501,7 +513,7 @@ impl Engine {
         }
         let queue = &self.links[link.0].queues[traffic];
         if self.links[link.0].is_up() && !queue.gathered.is_empty() {
-            let at = queue.last_sent + traffic.gather_max();
+            let at = if now < queue.refill_until { queue.refill_until } else { queue.last_sent + traffic.gather_max() };
             self.mark_dirty(link);
             // After that time, only a completed call can make the queue send.
             if at > now {
@@ -511,7 +523,7 @@ impl Engine {
     }
 
     fn may_send(&self, link: LinkId, traffic: Traffic, now: Instant, has_waited: bool) -> bool {
-        let link = &self.links[link.0];
+        let (link, is_distant) = (&self.links[link.0], !self.locality.distance.is_zero());
         let queue = &link.queues[traffic];
         let Some(next) = queue.gathered.front().map(|ticket| self.table.get(*ticket)) else { return false };
         let has_room = next.is_none_or(|entry| has_room(queue.large_bytes, large_bytes(entry, link.answer_bytes)));
@@ -520,13 +532,17 @@ impl Engine {
         let is_traced = next.is_some_and(|entry| entry.submission.trace.is_some());
         let worth_a_call =
             is_traced || queue.gathered.len() >= BATCH_WANTED || queue.gathered_bytes >= BATCH_BYTES_WANTED;
+        // The callers of a few reads in flight may write next, and would then wait for two flushes.
+        let reads = link.queues[Traffic::Reads].window.used;
+        let awaits_more =
+            now < queue.refill_until && (queue.gathered.len().div_ceil(4)..=4 * queue.gathered.len()).contains(&reads);
         link.is_up()
             && !link.is_outdated
             && has_room
             // The circuit breaker needs calls to notice a frozen node.
             && (!queue.window.is_full() || now >= queue.last_sent.max(queue.last_answered) + self.attempt_timeout() / 2)
             && queue.calls < traffic.calls_max(link.calls_max)
-            && (queue.calls < CALLS_IN_FLIGHT_MIN || worth_a_call || waited_enough())
+            && (queue.calls < traffic.calls_min(is_distant) && !awaits_more || worth_a_call || waited_enough())
     }
 
     /// Sends one call with the operations that wait in a queue.

@@ -1,8 +1,9 @@
 //! Chooses the coordinator for an operation, as a pure function of the cluster layout, the nodes' health and the key.
 //!
 //! Writes go to the first healthy owner in the key's preference list. Always using the same owner keeps the key's
-//! vector clock small, and lets one node order its writes. Reads go to the better of two random owners, judged by
-//! operations in flight and latency, and preferring the client's zone.
+//! vector clock small, and lets one node order its writes. Reads go there too, so that they share calls, unless
+//! the client's zone has another owner. If that node is busy or slow, they go to the better of two random owners, judged
+//! by operations in flight and latency.
 //!
 //! A non-owner is chosen only when no owner is usable. At level `available`, that is the first fallback node, which
 //! coordinates in place of the owners, so that all clients of the key use the same node. At other levels it is any
@@ -20,6 +21,15 @@ use dynamo::{
 
 use crate::random::Random;
 
+/// From this many of a client's operations on, calls are full, and more nodes serve its reads faster than one.
+const IN_FLIGHT_BUSY: u32 = 256;
+
+/// The reported load from which a node is as busy with the operations of all clients.
+const LOAD_BUSY: u8 = 8;
+
+/// What sharing a call saves for each operation in flight. Another owner must be faster by more than that.
+const SHARING_MICROS: f32 = 100.0;
+
 /// The health of a node as routing sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Health {
@@ -29,7 +39,7 @@ pub(crate) struct Health {
     pub(crate) near: bool,
     /// The operations that are queued for it or in flight to it.
     pub(crate) in_flight: u32,
-    /// A moving average of its latency.
+    /// A moving average of the latency of its reads.
     pub(crate) latency_micros: f32,
     /// The load that it reports, 0 to 255.
     pub(crate) load: u8,
@@ -69,7 +79,7 @@ pub(crate) fn coordinator(
     let usable = |node: &NodeIndex| health.get(usize::from(node.0)).is_some_and(|health| health.usable);
     let choice = match route.kind {
         Kind::Write => owners.clone().filter(untried).find(usable),
-        Kind::Read => better_of_two(owners.clone().filter(untried).filter(usable), health, random),
+        Kind::Read => reader(owners.clone().filter(untried).filter(usable), health, random),
     };
     let fallback = || {
         let fits = |node: NodeIndex| untried(&node) && usable(&node);
@@ -118,16 +128,28 @@ fn cost(health: &Health) -> f32 {
     (health.in_flight as f32 + 1.0) * health.latency_micros.max(1.0) * load
 }
 
-fn better_of_two(
-    candidates: impl Iterator<Item = NodeIndex> + Clone,
+/// The first of the closest owners, unless it is busy or much slower than another.
+fn reader(
+    owners: impl Iterator<Item = NodeIndex> + Clone,
     health: &[Health],
     random: &mut Random,
 ) -> Option<NodeIndex> {
-    let is_near = |node: &NodeIndex| health[usize::from(node.0)].near;
-    let near = candidates.clone().filter(is_near).count();
-    let count = if near > 0 { near } else { candidates.clone().count() };
-    let mut pool = candidates.filter(|node| near == 0 || is_near(node));
-    match count {
+    let of = |node: NodeIndex| &health[usize::from(node.0)];
+    let has_near = owners.clone().any(|node| of(node).near);
+    let closest = owners.filter(move |node| of(*node).near || !has_near);
+    let first = closest.clone().next()?;
+    let saved_micros = SHARING_MICROS * (1 + closest.clone().map(|node| of(node).in_flight).sum::<u32>()) as f32;
+    let is_faster = |other| 2.0 * of(other).latency_micros + saved_micros < of(first).latency_micros;
+    let is_busy = of(first).in_flight >= IN_FLIGHT_BUSY || of(first).load >= LOAD_BUSY;
+    if is_busy || closest.clone().any(is_faster) { better_of_two(closest, health, random) } else { Some(first) }
+}
+
+fn better_of_two(
+    mut pool: impl Iterator<Item = NodeIndex> + Clone,
+    health: &[Health],
+    random: &mut Random,
+) -> Option<NodeIndex> {
+    match pool.clone().count() {
         0 => None,
         1 => pool.next(),
         count => {

@@ -30,7 +30,7 @@ const WATCHED_MAX: usize = 16;
 
 /// Maximum number of writes that the thread waits to collect into one batch. With more, it is better for a node to
 /// flush one batch while the next is in transit.
-const GATHERED_MAX: usize = 32;
+const GATHERED_MAX: usize = 128;
 
 /// The cap on a measured pause, so that the moving average recovers within a few operations.
 const PAUSE_MAX: Duration = Duration::from_micros(400);
@@ -115,15 +115,25 @@ impl Driver {
     /// Writes that completed together are usually followed by as many new ones, in quick succession. After the first
     /// arrives, this waits briefly for the others, so that they share a call and a flush.
     pub(super) fn gather(&self) {
-        let queue = &self.shared.queues[self.thread];
-        if queue.looks_empty() {
-            return;
+        if !self.shared.queues[self.thread].looks_empty() {
+            self.await_submissions();
         }
+    }
+
+    /// Waits briefly for as many operations as there were writes that have just completed together, while more keep
+    /// arriving.
+    pub(super) fn await_submissions(&self) {
+        let queue = &self.shared.queues[self.thread];
         let Some((ended_at, count)) = self.busy_poll.ended.take() else { return };
-        let until = (Instant::now() + 2 * LINGER_MAX).min(ended_at + PAUSE_MAX);
+        let (mut arrived, mut now) = (queue.submissions(), Instant::now());
+        let mut until = now + 2 * LINGER_MAX;
         queue.stay_awake();
-        while queue.submissions() < count && Instant::now() < until {
+        while arrived < count && now < until.min(ended_at + PAUSE_MAX) {
             thread::yield_now();
+            now = Instant::now();
+            if std::mem::replace(&mut arrived, queue.submissions()) < arrived {
+                until = now + 2 * LINGER_MAX;
+            }
         }
         // The next pass drains whatever has arrived.
         queue.may_sleep();

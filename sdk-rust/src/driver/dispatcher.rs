@@ -21,9 +21,9 @@ use crate::{
     transport::Channel,
 };
 
-/// The Cap'n Proto words (8 bytes each) that a request preallocates for its header and for each operation: enough for
-/// short keys and values.
-const OPERATION_WORDS: u32 = 32;
+/// The Cap'n Proto words (8 bytes each) that a request takes for its header, and for each operation besides its names,
+/// value and context.
+const OPERATION_WORDS: usize = 24;
 
 pub(super) struct Dispatcher {
     engine: Engine,
@@ -113,7 +113,9 @@ impl Dispatcher {
             hops: 0,
         };
         let count = engine.operations(call).count();
-        channel.calls.call(channel.execute, (call, count, now), (count as u32 + 1) * OPERATION_WORDS, |parameters| {
+        let bytes: usize = engine.operations(call).map(|(operation, _)| convert::operation_bytes(operation)).sum();
+        let words = ((count + 1) * OPERATION_WORDS + bytes / 8) as u32;
+        channel.calls.call(channel.execute, (call, count, now), words, |parameters| {
             let mut wire = parameters.init_as::<kv::execute_params::Builder<'_>>().init_request();
             header.encode(wire.reborrow().init_header());
             wire.set_can_stamp(true);

@@ -25,6 +25,9 @@ const TERM: Duration = Duration::from_millis(2);
 /// How long a caller polls without a reply: a few times the latency of a nearby node.
 const WAIT_MAX: Duration = Duration::from_micros(250);
 
+/// How much longer it polls for each read in flight, unless writes are too. Larger batches take longer.
+const WAIT_PER_READ: Duration = Duration::from_micros(20);
+
 /// A lease is granted only this soon after a reply, so that a client with occasional calls never polls.
 const PAUSE_MAX: Duration = Duration::from_micros(400);
 
@@ -51,6 +54,8 @@ pub struct Lease {
     thread: u64,
     /// When something was last sent or received; `None` once the lease has ended.
     active_at: Option<Instant>,
+    /// How long it polls without a reply.
+    patience: Duration,
 }
 
 /// Decides whether a client grants a lease. Races between threads only make that decision less exact.
@@ -112,6 +117,7 @@ impl Lease {
             // The reply to a call that was just sent can't have arrived yet.
             let has_received = reads && !has_sent && shared.receive(dispatcher, now)?;
             shared.complete(dispatcher)?;
+            self.patience = WAIT_MAX + WAIT_PER_READ * dispatcher.only_reads_in_flight().unwrap_or(0) as u32;
             Some((has_sent || has_received, dispatcher.is_idle()))
         });
         // While the I/O thread has the lock, there is nothing to do but try again.
@@ -120,7 +126,7 @@ impl Lease {
             Some((true, _)) if self.thread == this_thread() && shared.admitted() <= OPERATIONS_MAX => {
                 self.active_at = Some(Instant::now());
             }
-            Some((false, _)) if now < active_at + WAIT_MAX => {
+            Some((false, _)) if now < active_at + self.patience => {
                 self.active_at = Some(active_at);
                 // The node may run on this machine and be scheduled on this CPU.
                 thread::yield_now();
@@ -184,7 +190,7 @@ impl Shared {
             // The I/O thread must set its timer.
             queue.wake_if_asleep();
         }
-        Some(Lease { shared: Arc::clone(self), thread, active_at: Some(now) })
+        Some(Lease { shared: Arc::clone(self), thread, active_at: Some(now), patience: WAIT_MAX })
     }
 
     fn revoke_lease(&self, now: Instant) {

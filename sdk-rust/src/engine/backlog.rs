@@ -25,6 +25,10 @@ impl Backlog {
         self.in_flight.iter().sum()
     }
 
+    pub(super) fn places(&self, kind: Kind) -> usize {
+        self.in_flight[kind as usize]
+    }
+
     pub(super) fn waiting(&self, kind: Kind) -> usize {
         self.waiting[kind as usize].len()
     }

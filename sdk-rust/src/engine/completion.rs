@@ -24,10 +24,14 @@ use super::{
 use crate::{
     Error,
     retry::{self, AttemptError, NextStep},
+    routing::Kind,
 };
 
 /// The maximum time for which the client avoids a node that asks it to back off.
 const AVOID_MAX: Duration = Duration::from_secs(1);
+
+/// The next batch of writes waits for reads for a quarter of the time that the last one took, and at most this long.
+const REFILL_MAX: Duration = Duration::from_millis(1);
 
 /// Maximum number of nodes that an error message lists.
 const ASKED_MAX: usize = 5;
@@ -396,6 +400,9 @@ impl Engine {
         };
         if call.traffic == Traffic::Writes {
             observe(&mut target.write_latency_micros);
+            if call.tickets.len() > 1 {
+                target.queues[call.traffic].refill_until = now + (latency.unwrap_or_default() / 4).min(REFILL_MAX);
+            }
         }
         target.call_answered(now, call.traffic);
         target.clock = (now, header.wall_ms);
@@ -406,7 +413,9 @@ impl Engine {
         self.close_if_unwanted(now, link);
         if let Some(health) = self.health_of(link) {
             health.load = header.load;
-            observe(&mut health.latency_micros);
+            if call.traffic.kind() == Kind::Read {
+                observe(&mut health.latency_micros);
+            }
         }
         if header.epoch > self.layout.epoch {
             self.effects.push(Effect::Refresh { link, epoch: header.epoch });

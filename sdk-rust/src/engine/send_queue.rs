@@ -54,6 +54,8 @@ pub(super) struct SendQueue {
     /// not reflect the node's load.
     pub(super) window: Window,
     pub(super) last_sent: Instant,
+    /// After a batch of writes has completed: until when the next may wait for reads whose callers may write next.
+    pub(super) refill_until: Instant,
     /// When a call from this queue was last answered, or the connection opened.
     pub(super) last_answered: Instant,
 }
@@ -79,6 +81,12 @@ impl Traffic {
         accepted.min(CALLS_MAX).div_ceil(if self.is_remote() { 8 } else { 4 })
     }
 
+    /// The number of calls that may be in flight however few operations the next one has. With two, the node works on
+    /// one while the client handles the other's replies. Writes that wait for a nearby disk gain more from one flush.
+    pub(super) fn calls_min(self, is_distant: bool) -> u32 {
+        if self == Self::Writes && !is_distant { 1 } else { 2 }
+    }
+
     /// How long after a call the next one waits for a fuller batch.
     pub(super) fn gather_max(self) -> Duration {
         match self {
@@ -98,6 +106,7 @@ impl SendQueues {
             large_bytes: 0,
             window: Window::new(now),
             last_sent: now,
+            refill_until: now,
             last_answered: now,
         }))
     }

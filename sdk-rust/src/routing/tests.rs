@@ -7,10 +7,11 @@ use dynamo::{
 };
 use proptest::prelude::*;
 
-use super::{Health, Kind, Route, coordinator, random_node};
+use super::{Health, Kind, LOAD_BUSY, Route, coordinator, random_node};
 use crate::random::Random;
 
 const HEALTHY: Health = Health { usable: true, near: false, in_flight: 0, latency_micros: 100.0, load: 0 };
+const BUSY: Health = Health { load: LOAD_BUSY, ..HEALTHY };
 const DOWN: Health = Health { usable: false, ..HEALTHY };
 
 /// Returns a layout of five nodes, in which partition p is owned by the nodes p, p + 1 and p + 2, modulo 5.
@@ -44,8 +45,21 @@ fn shares(health: &[Health]) -> [usize; 5] {
 }
 
 #[test]
-fn equal_owners_share_the_reads() {
-    let shares = shares(&[HEALTHY; 5]);
+fn reads_go_to_the_first_owner_unless_it_is_busy_or_slow() {
+    assert_eq!(shares(&[HEALTHY; 5])[1], 1000);
+    for (first, share) in [
+        (Health { in_flight: 60, latency_micros: 900.0, ..HEALTHY }, 1000),
+        (Health { latency_micros: 900.0, ..HEALTHY }, 0),
+        (Health { in_flight: 300, ..HEALTHY }, 0),
+        (Health { load: 250, ..HEALTHY }, 0),
+    ] {
+        assert_eq!(shares(&[HEALTHY, first, HEALTHY, HEALTHY, HEALTHY])[1], share, "{first:?}");
+    }
+}
+
+#[test]
+fn busy_owners_share_the_reads() {
+    let shares = shares(&[BUSY; 5]);
     assert_eq!((shares[0], shares[4]), (0, 0));
     assert!(shares[1..4].iter().all(|share| (250..420).contains(share)), "{shares:?}");
 }
@@ -68,12 +82,10 @@ fn a_random_node_is_any_that_can_be_used() {
 
 #[test]
 fn reads_leave_the_worst_of_three_alone() {
-    for worse in [
-        Health { latency_micros: 500.0, ..HEALTHY },
-        Health { in_flight: 40, ..HEALTHY },
-        Health { load: 250, ..HEALTHY },
-    ] {
-        let mut health = [HEALTHY; 5];
+    for worse in
+        [Health { latency_micros: 500.0, ..BUSY }, Health { in_flight: 40, ..BUSY }, Health { load: 250, ..BUSY }]
+    {
+        let mut health = [BUSY; 5];
         health[2] = worse;
         let shares = shares(&health);
         assert_eq!(shares[2], 0, "{worse:?}: {shares:?}");
@@ -82,10 +94,10 @@ fn reads_leave_the_worst_of_three_alone() {
 
 #[test]
 fn two_owners_share_by_cost() {
-    let mut health = [HEALTHY; 5];
+    let mut health = [BUSY; 5];
     health[3] = DOWN;
-    health[2].latency_micros = 101.0;
-    assert_eq!(shares(&health)[1], 1000);
+    health[1].latency_micros = 101.0;
+    assert_eq!(shares(&health)[2], 1000);
 }
 
 #[test]
