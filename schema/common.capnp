@@ -61,6 +61,8 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   # The node's time in milliseconds since 1970.
   timeAgreed @10 :Bool;
   # `wallMs` goes back to a majority of the nodes' clocks. Always false up to release 0.4.0.
+  wantsPromptCopies @11 :Bool;
+  # Between nodes: this node serves reads that late copies of writes would make staler or slower.
 }
 
 enum Level @0xe9c81d30b6f2a745 {

@@ -42,6 +42,8 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
     fn is_down(&self, node: NodeId) -> bool;
     /// Whether broadcasts skip a member: the ring is large, and gossip confirms that it is down.
     fn is_skipped(&self, node: NodeId) -> bool;
+    /// Whether the round trip to some member is long enough to matter.
+    fn has_distant_peers(&self) -> bool;
     /// Starts to fetch the layouts up to an epoch.
     fn request_layout(&self, epoch: u64);
     /// Stores and adopts a decided layout. Blocks.

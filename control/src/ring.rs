@@ -5,6 +5,7 @@ pub mod commit;
 pub mod custodians;
 pub mod decommission;
 pub mod descriptions;
+pub mod first_owners;
 pub mod handover;
 mod newcomers;
 pub mod overview;

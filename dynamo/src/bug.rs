@@ -25,6 +25,8 @@ pub enum Bug {
     EarlierAttemptAcknowledged,
     /// A first owner that has been down coordinates puts without reading from the other owners.
     ReturnedOwnerTrustsItself,
+    /// A node that becomes a first owner by a change of order does so too.
+    NewFirstOwnerTrustsItself,
     /// A write is acknowledged before it is durable at its coordinator.
     AcknowledgeBeforeDurable,
     /// Two replies from one node count twice toward a quorum.
@@ -67,6 +69,8 @@ pub enum Bug {
     WitnessSkipsCatchUp,
     /// A digest counts towards R although it matches no record that was read.
     CountUnmatchedDigest,
+    /// A batch of gets is answered from the local records whatever digests the other owner has.
+    BatchIgnoresDigest,
     /// The failure of a write says that nothing was applied although a replica has it.
     DenyPartialWrite,
     /// While two configurations are active, a write asks for its quorum in the newest alone.

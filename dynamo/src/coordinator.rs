@@ -101,7 +101,7 @@ impl Coordinator {
 
     /// When to step [`Input::Deadline`] at the latest; `None` while no operation has a deadline.
     pub fn next_deadline(&self) -> Option<Tick> {
-        self.deadlines.next().into_iter().chain(self.silence_checks.next()).min()
+        self.deadlines.next().into_iter().chain(self.silence_checks.next()).chain(self.shared.spares.due).min()
     }
 
     /// Moves [`Coordinator::next_deadline`] on to that of an operation that still runs. For a driver to which waking up
@@ -195,6 +195,8 @@ impl Coordinator {
     pub fn set_ring(&mut self, now: Tick, me: Option<NodeIndex>, ring: Arc<Ring>, effects: &mut Vec<Effect>) {
         self.shared.set_time(now);
         mem::swap(&mut self.shared.effects, effects);
+        // A node index may be about to change hands.
+        self.shared.spares.release(&mut self.shared.effects);
         self.shared.set_ring(me, ring);
         let awaits_layout = |pending: &PendingOperation| matches!(pending.stage, Stage::AwaitingLayout(_));
         let resumed: Vec<usize> =
@@ -212,10 +214,37 @@ impl Coordinator {
         mem::swap(&mut self.shared.effects, effects);
         match input {
             Input::Client { request: id, operation, hops, deadline, now_wall_ms } => {
-                self.begin(Request { id, operation, hops, is_unrouted: false, deadline, now_wall_ms });
+                self.begin(Request {
+                    id,
+                    operation,
+                    hops,
+                    is_unrouted: false,
+                    is_disputed: false,
+                    deadline,
+                    now_wall_ms,
+                });
+            }
+            Input::Disputed { request: id, operation, hops, deadline, now_wall_ms } => {
+                self.begin(Request {
+                    id,
+                    operation,
+                    hops,
+                    is_unrouted: false,
+                    is_disputed: true,
+                    deadline,
+                    now_wall_ms,
+                });
             }
             Input::Unrouted { request: id, operation, deadline, now_wall_ms } => {
-                self.begin(Request { id, operation, hops: 0, is_unrouted: true, deadline, now_wall_ms });
+                self.begin(Request {
+                    id,
+                    operation,
+                    hops: 0,
+                    is_unrouted: true,
+                    is_disputed: false,
+                    deadline,
+                    now_wall_ms,
+                });
             }
             Input::LocalRead { call, result } => {
                 let result = PeerCallResult::Answered(result);
@@ -375,6 +404,9 @@ impl Coordinator {
 
     /// Wakes the operations whose deadline or next hedge is due.
     fn run_timers(&mut self) {
+        if self.shared.spares.due.is_some_and(|due| due <= self.shared.now) {
+            self.shared.spares.release(&mut self.shared.effects);
+        }
         while let Some(calls) = self.deadlines.pop_due(self.shared.now) {
             // Operations usually end before their deadline, so a missing one is not counted as an unmatched answer.
             if self.find(calls).is_some() {

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
-    ident::{GROUP_BITS, NameError, StoreKey, split_item, user_key},
+    ident::{GROUP_BITS, NameError, StoreKey, item_key, split_item, user_key},
     operation::{Address, Reply},
     record::{self, Summary},
 };
@@ -147,10 +147,14 @@ impl Query {
         Address::named(&self.bucket, Some(&self.group), sort_key)
     }
 
-    /// The address of an item in this query's list.
-    pub fn address_of(&self, Item { sort_key, .. }: &Item) -> Address {
-        let key = if self.by_score { ranking::Position::decode(sort_key).member } else { sort_key };
-        self.address(sort_key.slice_ref(key))
+    /// Returns the function that gives the address of an item in this query's list.
+    pub fn addresses(&self) -> impl Fn(&Item) -> Address + '_ {
+        let any = self.any_address();
+        move |Item { sort_key, .. }| {
+            let member = if self.by_score { ranking::Position::decode(sort_key).member } else { sort_key };
+            let key = item_key(&self.group, member);
+            Address { store_key: any.store_key.of_neighbor(&any.bucket, &key), bucket: any.bucket.clone(), key }
+        }
     }
 
     /// The address of an item that the group could have. All of them are in the same partition.

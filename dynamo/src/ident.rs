@@ -71,8 +71,20 @@ pub struct StoreKey(pub [u8; 32]);
 
 impl StoreKey {
     pub fn of(bucket: &[u8], key: &[u8]) -> Self {
+        Self::with_id(Id::of(bucket, key), bucket, key)
+    }
+
+    /// The key of an item of the same group as this one, which saves hashing the group's name.
+    #[must_use]
+    pub(crate) fn of_neighbor(&self, bucket: &[u8], key: &[u8]) -> Self {
+        let (mut id, shared) = (Id::md5(bucket, key), usize::from(GROUP_BITS / 8));
+        id.0[..shared].copy_from_slice(&self.0[..shared]);
+        Self::with_id(id, bucket, key)
+    }
+
+    fn with_id(id: Id, bucket: &[u8], key: &[u8]) -> Self {
         let mut bytes = [0; 32];
-        bytes[..16].copy_from_slice(&Id::of(bucket, key).0);
+        bytes[..16].copy_from_slice(&id.0);
         bytes[16..].copy_from_slice(&second_hash(bucket, key).to_be_bytes());
         Self(bytes)
     }

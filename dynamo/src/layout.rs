@@ -209,6 +209,13 @@ impl Layout {
             .map(|&slot| NodeIndex(slot))
     }
 
+    /// The owners of a partition in the order in which they take on its background work. Unlike the first owner, that
+    /// differs among partitions with the same owners.
+    pub fn owners_on_duty(&self, partition: u32) -> impl Iterator<Item = NodeIndex> + Clone + '_ {
+        let (owners, count) = (self.owners(partition), self.owners(partition).count());
+        owners.cycle().skip(partition as usize % count.max(1)).take(count)
+    }
+
     /// The view of a partition for a sender that knows only this layout: the oldest configuration that may be active,
     /// alone. If that is too old, the first replica with a newer view corrects it; a view that is too new would not be
     /// corrected.

@@ -15,6 +15,7 @@ mod chain;
 mod change;
 mod concurrent_moves;
 mod draft;
+mod first_owners;
 mod history;
 pub mod limits;
 mod members;
@@ -26,6 +27,7 @@ mod summary;
 use alloc::{collections::BTreeMap, string::String, vec, vec::Vec};
 
 pub use change::{plan_change, plan_hash, plan_staged};
+pub use first_owners::FirstOwners;
 pub use history::RingHistory;
 pub use quorum_coverage::{QuorumCoverage, UnavailablePartitions, active_owners, coverage, unavailable};
 pub use summary::{Balance, NodeSummary, Summary};
@@ -133,6 +135,9 @@ pub fn plan_after(past: Option<RingHistory<'_>>, desired: &Desired) -> Result<Pl
         .unwrap_or_else(|| Draft::new(&layout, &zones, &targets, &inherited).settle(&inherited));
     if let Some(past) = past {
         concurrent_moves::keep(&past, desired, &zones, &mut layout)?;
+    }
+    if old.is_some_and(Layout::shares_first_owners) {
+        layout.share_first_owners();
     }
     let spans = |old| layout.spans_after(old, |partition| desired.progress.is_stable(partition));
     layout.spans = old.map_or_else(|| Spans::stable(layout.epoch), spans);

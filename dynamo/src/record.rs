@@ -41,7 +41,7 @@ pub use decode::{
     bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, is_tombstone, names, newest_clock,
     origin, outline, summary, verify,
 };
-pub(crate) use decode::{dead_or_pinned_since, read, read_versions};
+pub(crate) use decode::{dead_or_pinned_since, decode_verified, read, read_versions, summary_of_verified};
 pub use encode::encode;
 pub use packed::{Split, pack, split, unpack, unpack_joined, unpacked};
 

@@ -57,6 +57,10 @@ pub(crate) use {
 pub trait Rows {
     type Error;
     fn record(&mut self, key: &StoreKey) -> Result<Option<Bytes>, Self::Error>;
+    /// Whether the record that was read last has been verified since it left the disk.
+    fn is_verified(&self) -> bool {
+        false
+    }
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), Self::Error>;
     /// Removes the record of a key permanently.
     fn remove_record(&mut self, key: &StoreKey) -> Result<(), Self::Error>;

@@ -29,6 +29,8 @@ pub enum Feature {
     /// Idempotency keys of native clients and of strong increments: older nodes refuse the operation, and can't read a
     /// register that has them.
     IdempotencyKeys,
+    /// One first owner for partitions with the same owners: older nodes would leave all background work to it.
+    SharedFirstOwners,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -89,7 +91,7 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
-            Self::Deadlines | Self::IdempotencyKeys => ClusterVersion::CONDITIONS,
+            Self::Deadlines | Self::IdempotencyKeys | Self::SharedFirstOwners => ClusterVersion::CONDITIONS,
         }
     }
 }
@@ -153,6 +155,7 @@ impl fmt::Display for ClusterVersion {
 impl fmt::Display for Feature {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
+            Self::SharedFirstOwners => "shared first owners",
             Self::Deadlines => "absolute deadlines",
             Self::IdempotencyKeys => "idempotency keys",
         })

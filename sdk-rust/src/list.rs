@@ -216,8 +216,9 @@ impl List {
         if needs_fallbacks {
             confirm_fallbacks(&self.bucket, query.any_address(), consistency, deadline).await?;
         }
-        let listed = |item: Item| ListedKey {
-            address: query.address_of(&item),
+        let address_of = query.addresses();
+        let listed = move |item: Item| ListedKey {
+            address: address_of(&item),
             siblings: item.siblings,
             value_bytes: item.value_bytes,
             result: item.result,

@@ -2,7 +2,7 @@
 //! the owners in the receiving region (the *sink*) has every write that a majority of the source's owners had when it
 //! began.
 //!
-//! The first live owner of a partition pulls it from each other region: periodically, and in every new *term*, which
+//! One live owner of a partition pulls it from each other region: periodically, and in every new *term*, which
 //! begins when the regions or their roles change. A node whose write stream has dropped writes pushes their partitions.
 
 use std::{
@@ -10,7 +10,10 @@ use std::{
     rc::Rc,
 };
 
-use dynamo::{ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick};
+use dynamo::{
+    ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick,
+    upgrade::Feature,
+};
 
 use super::{
     Answer, Host, Link, Membership, Phase, Query, RegionId, Replicator, Reply, Request,
@@ -112,10 +115,14 @@ impl<H: Host> Replicator<H> {
         owned.iter().map(|at| (*at, TreePath::of_partition(*at, layout.partition_bits))).collect()
     }
 
-    /// The partitions whose first live owner is this node.
+    /// The partitions that this node syncs for all their owners.
     pub(super) fn led_ranges(&self) -> Vec<TreePath> {
         let (mut owned, ring, me) = (self.owned_ranges(), self.host.ring(), self.host.me());
-        owned.retain(|(at, _)| ring.newest().owners(*at).find(|node| self.is_up(*node)) == me);
+        let (layout, is_up) = (ring.newest(), |node: &NodeIndex| self.is_up(*node));
+        match self.host.versions().cluster >= Feature::SharedFirstOwners.since() {
+            true => owned.retain(|(at, _)| layout.owners_on_duty(*at).find(is_up) == me),
+            false => owned.retain(|(at, _)| layout.owners(*at).find(is_up) == me),
+        }
         owned.into_iter().map(|(_, range)| range).collect()
     }
 

@@ -33,7 +33,9 @@ pub fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
         // A plan may be committed without staged changes, to give new owners to partitions that lost theirs when nodes
         // were force-removed.
         words.push(match changed_partitions(new) {
-            0 => "no user-visible change".to_owned(),
+            0 if old.slots == new.slots => "no user-visible change".to_owned(),
+            0 if new.shares_first_owners() => "partitions with the same owners now share a first owner".to_owned(),
+            0 => "first owners are spread, because nodes are far apart".to_owned(),
             _ => "new owners for partitions whose owners had been force-removed".to_owned(),
         });
     }

@@ -33,6 +33,8 @@ pub enum Input {
     /// A request of a client that chose this node without knowing the ring. A write goes on to the owner that a client
     /// with the ring would have chosen, so that writes of one key have one coordinator.
     Unrouted { request: RequestId, operation: Command, deadline: Tick, now_wall_ms: u64 },
+    /// A [`LocalGet`](super::LocalGet) that the other owner has not confirmed.
+    Disputed { request: RequestId, operation: Command, hops: u8, deadline: Tick, now_wall_ms: u64 },
     /// The answer to [`Effect::LocalRead`].
     LocalRead { call: CallId, result: ReplicaReply },
     /// A version was minted here and is not committed yet: it may be sent to the other replicas, but not be

@@ -167,6 +167,13 @@ impl Route {
         others.sort_by_key(|node| (distance(*node), me.map(|me| node.0.wrapping_sub(me.0))));
     }
 
+    /// The first `count` owners by node index, counting on from this node, as [`Self::prefer_close`] orders them.
+    pub(super) fn nearest_by_index(&self, count: u8) -> ReplicaSet {
+        let steps = |replica: ReplicaIndex| self.node(replica).0.wrapping_sub(self.nodes[0].0);
+        let rank = |replica| self.owners.iter().filter(|other| steps(*other) < steps(replica)).count();
+        self.owners.iter().filter(|replica| rank(*replica) < usize::from(count)).collect()
+    }
+
     /// The replica index of a node. The node is added if it has none and the route is not full.
     fn replica_of(&mut self, node: NodeIndex) -> Option<ReplicaIndex> {
         let known = self.nodes[..usize::from(self.count)].iter().position(|&used| used == node);

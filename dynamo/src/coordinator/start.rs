@@ -58,6 +58,7 @@ pub(super) struct Request {
     pub(super) operation: Command,
     pub(super) hops: u8,
     pub(super) is_unrouted: bool,
+    pub(super) is_disputed: bool,
     pub(super) deadline: Tick,
     pub(super) now_wall_ms: u64,
 }
@@ -71,8 +72,15 @@ pub(super) fn begin(
     shared: &mut Shared,
 ) -> Result<PendingOperation, Failure> {
     check(&request, waiting, shared)?;
-    let Request { id, operation: Command { mut operation, attempt }, hops, is_unrouted, deadline, now_wall_ms } =
-        request;
+    let Request {
+        id,
+        operation: Command { mut operation, attempt },
+        hops,
+        is_unrouted,
+        is_disputed,
+        deadline,
+        now_wall_ms,
+    } = request;
     // The witness would learn of the write only through a later one, so watches could miss it.
     let lacks_witness = attempt.witness.is_some_and(|witness| shared.is_unreachable(witness));
     if lacks_witness && operation.consistency.w == WriteQuorum::Count(1) {
@@ -119,6 +127,8 @@ pub(super) fn begin(
         hops,
         is_unrouted,
         reported_view: None,
+        is_pipelined: shared.spares.is_pipelined,
+        is_disputed,
         restarts: 0,
         is_confirming: false,
         maybe_applied: false,

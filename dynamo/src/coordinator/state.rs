@@ -20,7 +20,7 @@ use super::{
     route::Route,
     strong::registers::Registers,
     view_cache::ViewCache,
-    writes::slow_disks::Disks,
+    writes::{absences::former_first_owners, slow_disks::Disks, spare_copies::SpareCopies},
 };
 use crate::{
     command::Attempt,
@@ -49,6 +49,7 @@ pub(super) struct Shared {
     /// By node index: whether the node is regarded as unreachable.
     unreachable: Vec<bool>,
     pub(super) disks: Disks,
+    pub(super) spares: SpareCopies,
     pub(super) absences: MissedWrites,
     /// Whether another region is unreachable, so that its clients may retry their writes here.
     pub(super) suspects_region: bool,
@@ -58,6 +59,8 @@ pub(super) struct Shared {
     pub(super) distances: Distances,
     /// No write uses a witness before this time.
     pub(super) witnesses_resume: Tick,
+    /// No get [waits for a digest outside an operation](super::LocalGet) before this time.
+    pub(super) confirmations_resume: Tick,
     pub(super) repair_samples: RepairSamples,
     /// The fallbacks of each partition, valid while the set of unreachable nodes is unchanged. Without this cache,
     /// every write to a partition without a reachable fallback would search the whole layout.
@@ -117,6 +120,10 @@ pub(super) struct OperationState {
     pub(super) is_unrouted: bool,
     /// The newest view that a replica reported; the operation restarts under it.
     pub(super) reported_view: Option<View>,
+    /// Whether its client has other writes in flight.
+    pub(super) is_pipelined: bool,
+    /// For a get: whether the owners are known to differ, so that digests would only cost another round trip.
+    pub(super) is_disputed: bool,
     pub(super) restarts: u8,
     /// Whether it has reached its quorum too late, and is sending its record once more.
     pub(super) is_confirming: bool,
@@ -174,10 +181,12 @@ impl Shared {
         Self {
             distances: Distances::new(layout),
             witnesses_resume: Tick(0),
+            confirmations_resume: Tick(0),
             repair_samples: RepairSamples::new(config.repair_burst),
             config,
             unreachable,
             disks,
+            spares: SpareCopies::default(),
             absences: MissedWrites::default(),
             suspects_region: false,
             overflowed: None,
@@ -220,6 +229,9 @@ impl Shared {
         self.unreachable = unreachable.collect();
         self.disks.follow(before, ring.newest());
         self.distances.follow(before, ring.newest());
+        for former in former_first_owners(before, ring.newest(), me) {
+            self.absences.fall_behind(former, self.now);
+        }
         self.fallbacks.clear();
         if ring.epoch() != self.config.ring.epoch() {
             self.checkpoints.clear();

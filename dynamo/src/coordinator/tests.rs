@@ -29,6 +29,7 @@ mod routes;
 mod silence;
 mod sloppy;
 mod slow_disks;
+mod spare_copies;
 mod start;
 mod strong;
 mod writes;

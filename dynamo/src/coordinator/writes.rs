@@ -7,4 +7,5 @@ pub(super) mod checkpoints;
 pub(super) mod put;
 pub(super) mod put_order;
 pub(super) mod slow_disks;
+pub(super) mod spare_copies;
 pub(super) mod witness;

@@ -350,7 +350,8 @@ impl Audit {
         }
         if self.phase == Phase::Open {
             for partition in 0..layout.partitions() {
-                if let Some(seat) = layout.owners(partition).next().and_then(|first| self.present.get_mut(&first)) {
+                let first = layout.owners_on_duty(partition).next();
+                if let Some(seat) = first.and_then(|first| self.present.get_mut(&first)) {
                     seat.partitions.push(partition);
                 }
             }

@@ -43,8 +43,13 @@ pub fn verify(store_key: &StoreKey, bytes: &[u8]) -> Result<u128, RecordError> {
 
 /// Verifies and decodes a record. The result shares the memory of `bytes`.
 pub fn decode(store_key: &StoreKey, bytes: &Bytes) -> Result<Record, RecordError> {
-    let digest = verify(store_key, bytes)?;
-    let parts = Parts::of(bytes).ok_or(RecordError::Malformed)?;
+    verify(store_key, bytes)?;
+    decode_verified(bytes)
+}
+
+/// Decodes a record whose checksum was verified. Does not read its values.
+pub(crate) fn decode_verified(bytes: &Bytes) -> Result<Record, RecordError> {
+    let (digest, parts) = (super::digest(bytes), Parts::of(bytes).ok_or(RecordError::Malformed)?);
     let object = read_object(&parts, bytes).ok_or(RecordError::Malformed)?;
     Ok(Record { bucket: bytes.slice_ref(parts.bucket), key: bytes.slice_ref(parts.key), object, digest })
 }
@@ -68,8 +73,12 @@ pub(crate) fn read_versions(address: &Address, bytes: &Bytes) -> Option<Object> 
 
 /// Verifies a record and summarises it for a scan, without allocating.
 pub fn summary<'r>(store_key: &StoreKey, bytes: &'r [u8]) -> Result<Summary<'r>, RecordError> {
-    let digest = verify(store_key, bytes)?;
-    let parts = Parts::of(bytes).ok_or(RecordError::Malformed)?;
+    verify(store_key, bytes)?;
+    summary_of_verified(bytes)
+}
+
+pub(crate) fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
+    let (digest, parts) = (super::digest(bytes), Parts::of(bytes).ok_or(RecordError::Malformed)?);
     let (mut live, mut value_bytes, mut expires, mut rest) = (0, 0, 0, parts.versions);
     let mut is_for_ever = false;
     for _ in 0..parts.version_count {

@@ -67,7 +67,11 @@ impl Replica {
         };
         let work = Work { replica: self, rows, changed, partition, store_key };
         let bytes = work.rows.record(&store_key)?;
-        let Ok(stored) = bytes.map(|bytes| StoredRecord::read(&store_key, bytes)).transpose() else {
+        let read = |bytes: Bytes| match work.rows.is_verified() {
+            true => record::decode_verified(&bytes).map(|record| StoredRecord { bytes, record }),
+            false => StoredRecord::read(&store_key, bytes),
+        };
+        let Ok(stored) = bytes.map(read).transpose() else {
             return work.apply_to_unreadable(&operation);
         };
         match operation {

@@ -112,7 +112,8 @@ impl<R: Rows> Work<'_, R> {
         let has_extended =
             matches!(source, Source::Touch(expires) if condition::extend_updates(&mut object, &incoming, expires));
         object.forget(self.replica.limits.memory);
-        let merged = Bytes::from(record::encode(&address, &object));
+        // A copy, because the record is part of a whole message.
+        let merged = Bytes::from(if object == incoming { bytes.to_vec() } else { record::encode(&address, &object) });
         self.replica.report.adopted = (merged == bytes).then(|| merged.clone());
         let reply = match new {
             Some(_) => ReplicaReply::Record(merged.clone()),

@@ -4,6 +4,7 @@
 mod ageing;
 mod changes;
 mod figures;
+mod first_owners;
 mod optimum;
 mod overlapping_changes;
 mod rules;

@@ -207,7 +207,11 @@ enum DraftInspectedRecord {
 }
 
 impl DraftInspectedRecord {
-    fn read(gather: &mut BatchBuffer, field: &'static str, held: wire::held::Reader<'_>) -> Result<Self, Failure> {
+    fn read<'m>(
+        gather: &mut BatchBuffer<'m>,
+        field: &'static str,
+        held: wire::held::Reader<'m>,
+    ) -> Result<Self, Failure> {
         if held.get_corrupt() {
             return Ok(Self::Corrupt);
         }

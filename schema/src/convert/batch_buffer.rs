@@ -1,5 +1,5 @@
-//! One buffer for all byte strings of a batch. They are appended while the message is read, and afterwards returned as
-//! slices of one shared [`Bytes`].
+//! One buffer for all byte strings of a batch. They are noted while the message is read, and afterwards copied once
+//! and returned as slices of one shared [`Bytes`].
 
 use bytes::Bytes;
 
@@ -8,11 +8,13 @@ use bytes::Bytes;
 pub(super) struct Span {
     start: u32,
     end: u32,
+    part: u32,
 }
 
 /// The buffer while the message is read.
-pub(super) struct BatchBuffer {
-    bytes: Vec<u8>,
+pub(super) struct BatchBuffer<'m> {
+    parts: Vec<&'m [u8]>,
+    bytes: usize,
     bytes_max: usize,
     refused: Option<usize>,
 }
@@ -20,24 +22,24 @@ pub(super) struct BatchBuffer {
 /// The complete buffer.
 pub(super) struct SharedBuffer(Bytes);
 
-impl BatchBuffer {
-    /// A buffer for at most `bytes_max` bytes, with memory for `bytes_expected`.
-    pub(super) fn new(bytes_max: usize, bytes_expected: usize) -> Self {
-        let bytes = Vec::with_capacity(bytes_expected.min(bytes_max));
-        Self { bytes, bytes_max: bytes_max.min(u32::MAX as usize), refused: None }
+impl<'m> BatchBuffer<'m> {
+    /// A buffer for at most `bytes_max` bytes, in about `parts` byte strings.
+    pub(super) fn new(bytes_max: usize, parts: usize) -> Self {
+        Self { parts: Vec::with_capacity(parts), bytes: 0, bytes_max: bytes_max.min(u32::MAX as usize), refused: None }
     }
 
     /// Appends a byte string. If the buffer would become too large, the error is the size it would have.
-    pub(super) fn add(&mut self, bytes: &[u8]) -> Result<Span, usize> {
-        let start = self.bytes.len();
+    pub(super) fn add(&mut self, bytes: &'m [u8]) -> Result<Span, usize> {
+        let start = self.bytes;
         let end = start + bytes.len();
         if end > self.bytes_max {
             self.refused = Some(end);
             return Err(end);
         }
-        self.bytes.extend_from_slice(bytes);
-        // Both numbers fit into 32 bits, because `bytes_max` does.
-        Ok(Span { start: start as u32, end: end as u32 })
+        self.bytes = end;
+        self.parts.push(bytes);
+        // The numbers fit into 32 bits, because `bytes_max` and the size of a message do.
+        Ok(Span { start: start as u32, end: end as u32, part: self.parts.len() as u32 - 1 })
     }
 
     /// Returns the size that the buffer would have reached, if a byte string was rejected as too large.
@@ -46,12 +48,12 @@ impl BatchBuffer {
     }
 
     pub(super) fn get(&self, span: Span) -> &[u8] {
-        &self.bytes[span.start as usize..span.end as usize]
+        self.parts[span.part as usize]
     }
 
     /// Completes the buffer.
     pub(super) fn finish(self) -> SharedBuffer {
-        SharedBuffer(Bytes::from(self.bytes))
+        SharedBuffer(Bytes::from(self.parts.concat()))
     }
 }
 

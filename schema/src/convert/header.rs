@@ -46,6 +46,8 @@ pub struct ReplyHeader {
     pub wall_ms: u64,
     /// Whether that time goes back to a majority of the nodes' clocks.
     pub is_time_agreed: bool,
+    /// Whether its peers must not hold back their copies of writes.
+    pub wants_prompt_copies: bool,
 }
 
 impl RequestHeader {
@@ -81,6 +83,7 @@ impl ReplyHeader {
         header.set_distance_ms(self.distance_ms);
         header.set_wall_ms(self.wall_ms);
         header.set_time_agreed(self.is_time_agreed);
+        header.set_wants_prompt_copies(self.wants_prompt_copies);
         header.set_region_term(self.region_term);
         header.set_region_closed(self.is_region_closed);
     }
@@ -99,6 +102,7 @@ impl ReplyHeader {
             distance_ms: header.get_distance_ms(),
             wall_ms: header.get_wall_ms(),
             is_time_agreed: header.get_time_agreed(),
+            wants_prompt_copies: header.get_wants_prompt_copies(),
             region_term: header.get_region_term(),
             is_region_closed: header.get_region_closed(),
         }

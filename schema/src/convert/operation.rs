@@ -18,9 +18,6 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
-/// The expected size of an operation, so that a batch of gets needs one allocation.
-const OPERATION_BYTES_EXPECTED: usize = 48;
-
 /// The maximum size of an operation, excluding its value.
 const OPERATION_BYTES_BESIDE_VALUE: usize = 16 * 1024;
 
@@ -270,10 +267,36 @@ struct Draft {
 /// `Ready` is an action that refers to no bytes of the batch.
 enum DraftAction {
     Ready(Action),
-    Put { value: Span, hash: Option<u128>, basis: Basis<Span>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
-    PutIfAbsent { value: Span, hash: Option<u128>, waiter: Option<Waiter>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
-    Delete { basis: Basis<Span>, op_id: OpId, seen_clock: u64 },
-    Update { changes: Span, is_retry: bool, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    Put {
+        value: Span,
+        hash: Option<u128>,
+        basis: Basis<Span>,
+        expires_by: u64,
+        op_id: OpId,
+        seen_clock: u64,
+        ttl_ms: u64,
+    },
+    PutIfAbsent {
+        value: Span,
+        hash: Option<u128>,
+        waiter: Option<Waiter>,
+        op_id: OpId,
+        seen_clock: u64,
+        ttl_ms: u64,
+    },
+    Delete {
+        basis: Basis<Span>,
+        expires_by: u64,
+        op_id: OpId,
+        seen_clock: u64,
+    },
+    Update {
+        changes: Span,
+        is_retry: bool,
+        op_id: OpId,
+        seen_clock: u64,
+        ttl_ms: u64,
+    },
 }
 
 impl Draft {
@@ -282,14 +305,18 @@ impl Draft {
             None => Bytes::from_static(BUCKET_DEFAULT.as_bytes()),
             Some(span) => bytes.slice(span),
         };
+        let context = |span, expires_by| match expires_by {
+            0 => bytes.slice(span),
+            clock => token::untouched(&bytes.slice(span), clock),
+        };
         let mut action = match self.action {
             DraftAction::Ready(action) => action,
-            DraftAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms } => {
-                let (value, basis) = (bytes.slice(value), basis.map_context(|span| bytes.slice(span)));
+            DraftAction::Put { value, hash, basis, expires_by, op_id, seen_clock, ttl_ms } => {
+                let (value, basis) = (bytes.slice(value), basis.map_context(|span| context(span, expires_by)));
                 Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms }
             }
-            DraftAction::Delete { basis, op_id, seen_clock } => {
-                Action::Delete { basis: basis.map_context(|span| bytes.slice(span)), op_id, seen_clock }
+            DraftAction::Delete { basis, expires_by, op_id, seen_clock } => {
+                Action::Delete { basis: basis.map_context(|span| context(span, expires_by)), op_id, seen_clock }
             }
             DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms } => {
                 Action::PutIfAbsent { value: bytes.slice(value), hash, waiter, op_id, seen_clock, ttl_ms }
@@ -309,25 +336,25 @@ impl Draft {
     }
 }
 
-struct Reading {
-    gather: BatchBuffer,
+struct Reading<'m> {
+    gather: BatchBuffer<'m>,
     bytes_max: usize,
     value_bytes_max: usize,
     /// The last bucket name: most batches use one bucket, and its name is copied once.
     bucket: Option<Span>,
 }
 
-impl Reading {
+impl<'m> Reading<'m> {
     fn new(count: usize, value_bytes_max: usize) -> Self {
         let bytes_max = match count {
             0 | 1 => value_bytes_max.saturating_add(OPERATION_BYTES_BESIDE_VALUE),
             _ => BATCH_BYTES_MAX,
         };
-        let gather = BatchBuffer::new(bytes_max, count * OPERATION_BYTES_EXPECTED);
+        let gather = BatchBuffer::new(bytes_max, 2 * count);
         Self { gather, bytes_max, value_bytes_max, bucket: None }
     }
 
-    fn operation(&mut self, operation: wire::operation::Reader<'_>) -> Result<Draft, Refusal> {
+    fn operation(&mut self, operation: wire::operation::Reader<'m>) -> Result<Draft, Refusal> {
         match operation.which() {
             Ok(wire::operation::Get(get)) => self.get(get.map_err(|error| malformed("get", error))?),
             Ok(wire::operation::Put(put)) => self.put(put.map_err(|error| malformed("put", error))?),
@@ -351,7 +378,7 @@ impl Reading {
         }
     }
 
-    fn idempotent(&mut self, wire: wire::idempotent::Reader<'_>) -> Result<Draft, Refusal> {
+    fn idempotent(&mut self, wire: wire::idempotent::Reader<'m>) -> Result<Draft, Refusal> {
         use wire::operation::{BoundedIncrement, Increment, Update};
         let operation = wire.get_operation().map_err(|error| malformed("operation", error))?;
         if !matches!(operation.which(), Ok(Increment(_) | BoundedIncrement(_) | Update(_))) {
@@ -361,7 +388,7 @@ impl Reading {
         Ok(Draft { idempotency_key: Some(key), ..self.operation(operation)? })
     }
 
-    fn get(&mut self, get: wire::get::Reader<'_>) -> Result<Draft, Refusal> {
+    fn get(&mut self, get: wire::get::Reader<'m>) -> Result<Draft, Refusal> {
         Ok(Draft {
             idempotency_key: None,
             bucket: self.bucket(get.get_bucket())?,
@@ -372,9 +399,9 @@ impl Reading {
         })
     }
 
-    fn put(&mut self, put: wire::put::Reader<'_>) -> Result<Draft, Refusal> {
+    fn put(&mut self, put: wire::put::Reader<'m>) -> Result<Draft, Refusal> {
         // `None` for a put-if-absent.
-        let basis = match (self.context(put.get_context(), put.get_expires_by())?, put.get_beside()) {
+        let basis = match (self.context(put.get_context())?, put.get_beside()) {
             (None, false) if put.get_if_absent() => None,
             (_, _) if put.get_if_absent() => {
                 return Err(
@@ -401,13 +428,15 @@ impl Reading {
         let op_id = OpId { client: put.get_op_client(), sequence: put.get_op_sequence() };
         let (seen_clock, ttl_ms) = (put.get_seen_clock(), put.get_ttl_ms());
         let action = match basis {
-            Some(basis) => DraftAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms },
+            Some(basis) => {
+                DraftAction::Put { value, hash, basis, expires_by: put.get_expires_by(), op_id, seen_clock, ttl_ms }
+            }
             None => DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms },
         };
         Ok(Draft { bucket, key, consistency, action, idempotency_key: None, attempt })
     }
 
-    fn increment(&mut self, wire: wire::increment::Reader<'_>, bounds: Option<(i64, i64)>) -> Result<Draft, Refusal> {
+    fn increment(&mut self, wire: wire::increment::Reader<'m>, bounds: Option<(i64, i64)>) -> Result<Draft, Refusal> {
         let (magnitude_max, resets_ttl) = (wire.get_magnitude_max(), wire.get_resets_ttl());
         let increment = Increment { by: wire.get_by(), magnitude_max, resets_ttl, bounds, idempotency_key: None };
         Ok(Draft {
@@ -425,7 +454,7 @@ impl Reading {
         })
     }
 
-    fn update(&mut self, wire: wire::update::Reader<'_>) -> Result<Draft, Refusal> {
+    fn update(&mut self, wire: wire::update::Reader<'m>) -> Result<Draft, Refusal> {
         Ok(Draft {
             idempotency_key: None,
             bucket: self.bucket(wire.get_bucket())?,
@@ -442,7 +471,7 @@ impl Reading {
         })
     }
 
-    fn touch(&mut self, wire: wire::touch::Reader<'_>) -> Result<Draft, Refusal> {
+    fn touch(&mut self, wire: wire::touch::Reader<'m>) -> Result<Draft, Refusal> {
         Ok(Draft {
             idempotency_key: None,
             bucket: self.bucket(wire.get_bucket())?,
@@ -453,8 +482,8 @@ impl Reading {
         })
     }
 
-    fn delete(&mut self, delete: wire::delete::Reader<'_>) -> Result<Draft, Refusal> {
-        let basis = self.context(delete.get_context(), delete.get_expires_by())?.map_or(Basis::Local, Basis::Context);
+    fn delete(&mut self, delete: wire::delete::Reader<'m>) -> Result<Draft, Refusal> {
+        let basis = self.context(delete.get_context())?.map_or(Basis::Local, Basis::Context);
         Ok(Draft {
             idempotency_key: None,
             bucket: self.bucket(delete.get_bucket())?,
@@ -463,6 +492,7 @@ impl Reading {
             consistency: decode_consistency(delete.get_consistency())?,
             action: DraftAction::Delete {
                 basis,
+                expires_by: delete.get_expires_by(),
                 op_id: OpId { client: delete.get_op_client(), sequence: delete.get_op_sequence() },
                 seen_clock: delete.get_seen_clock(),
             },
@@ -470,7 +500,7 @@ impl Reading {
     }
 
     /// `None` for the default bucket.
-    fn bucket(&mut self, name: capnp::Result<capnp::text::Reader<'_>>) -> Result<Option<Span>, Refusal> {
+    fn bucket(&mut self, name: capnp::Result<capnp::text::Reader<'m>>) -> Result<Option<Span>, Refusal> {
         let name = name.map_err(|error| malformed("bucket", error))?.as_bytes();
         if name.is_empty() || name == BUCKET_DEFAULT.as_bytes() {
             return Ok(None);
@@ -489,7 +519,7 @@ impl Reading {
         Ok(self.bucket)
     }
 
-    fn key(&mut self, key: capnp::Result<&[u8]>) -> Result<Span, Refusal> {
+    fn key(&mut self, key: capnp::Result<&'m [u8]>) -> Result<Span, Refusal> {
         let key = key.map_err(|error| malformed("key", error))?;
         if key.is_empty() {
             return Err(invalid("key", "0 bytes, but a key must have 1 to 1024").into());
@@ -497,10 +527,9 @@ impl Reading {
         self.bytes("key", Ok(key), KEY_BYTES_MAX)
     }
 
-    fn context(&mut self, context: capnp::Result<&[u8]>, expires_by: u64) -> Result<Option<Span>, Refusal> {
+    fn context(&mut self, context: capnp::Result<&'m [u8]>) -> Result<Option<Span>, Refusal> {
         match context {
             Ok([]) => Ok(None),
-            Ok(context) if expires_by != 0 => self.context(Ok(&token::untouched(context, expires_by)), 0),
             context => {
                 let context = self.bytes("context", context, CONTEXT_BYTES_MAX)?;
                 // Nodes forward the reaper's deletes to each other.
@@ -512,20 +541,20 @@ impl Reading {
         }
     }
 
-    fn bytes(&mut self, field: &'static str, data: capnp::Result<&[u8]>, limit: usize) -> Result<Span, Refusal> {
+    fn bytes(&mut self, field: &'static str, data: capnp::Result<&'m [u8]>, limit: usize) -> Result<Span, Refusal> {
         let data = data.map_err(|error| malformed(field, error))?;
         check_limit(field, limit, data.len(), "bytes")?;
         self.add(data)
     }
 
-    fn add(&mut self, data: &[u8]) -> Result<Span, Refusal> {
+    fn add(&mut self, data: &'m [u8]) -> Result<Span, Refusal> {
         self.gather.add(data).map_err(|bytes| Refusal::Batch { bytes, bytes_max: self.bytes_max })
     }
 }
 
-fn alone(
+fn alone<'m>(
     value_bytes_max: usize,
-    read: impl FnOnce(&mut Reading) -> Result<Draft, Refusal>,
+    read: impl FnOnce(&mut Reading<'m>) -> Result<Draft, Refusal>,
 ) -> Result<Command, Failure> {
     let mut reading = Reading::new(1, value_bytes_max);
     match read(&mut reading) {

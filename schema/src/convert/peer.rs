@@ -188,9 +188,9 @@ enum Draft {
     Whole(ReplicaReply),
 }
 
-fn peer_operation(
-    gather: &mut BatchBuffer,
-    operation: wire::peer_operation::Reader<'_>,
+fn peer_operation<'m>(
+    gather: &mut BatchBuffer<'m>,
+    operation: wire::peer_operation::Reader<'m>,
     record_bytes_max: usize,
 ) -> Result<(View, StoreKey, DraftAction), Failure> {
     let view = decode_view(operation.get_view())?;
@@ -223,10 +223,10 @@ fn peer_operation(
 }
 
 /// Copies the record of an operation, if its length is possible.
-fn gather_record(
-    gather: &mut BatchBuffer,
+fn gather_record<'m>(
+    gather: &mut BatchBuffer<'m>,
     field: &'static str,
-    record: &[u8],
+    record: &'m [u8],
     record_bytes_max: usize,
 ) -> Result<Span, Failure> {
     if record.is_empty() {
@@ -236,9 +236,9 @@ fn gather_record(
     gather.add(record).map_err(|got| too_large("operations", BATCH_BYTES_MAX, got, "bytes"))
 }
 
-fn peer_result(
-    gather: &mut BatchBuffer,
-    result: wire::peer_result::Reader<'_>,
+fn peer_result<'m>(
+    gather: &mut BatchBuffer<'m>,
+    result: wire::peer_result::Reader<'m>,
     record_bytes_max: usize,
 ) -> Result<Draft, Failure> {
     let unreadable = |error: capnp::Error| malformed_reply(error.to_string());

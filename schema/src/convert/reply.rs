@@ -25,9 +25,6 @@ const SIBLINGS_MAX: usize = u16::MAX as usize;
 /// Maximum total size of the values, keys and contexts in a reply: no frame is larger.
 const REPLY_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The expected size of one result: a small value and its context.
-const RESULT_BYTES_EXPECTED: usize = 192;
-
 /// Writes the results of a batch into a list of the same length. A thousand gets may find more than fits into a frame:
 /// values beyond [`BATCH_BYTES_MAX`] are replaced by errors that ask for a smaller batch. The first value is always
 /// sent, so that a single get succeeds.
@@ -105,9 +102,10 @@ pub fn decode_reply(result: wire::result::Reader<'_>) -> Reply {
 }
 
 fn decode_all<'a>(results: impl Iterator<Item = wire::result::Reader<'a>>, count: usize) -> Vec<Reply> {
-    let bytes_expected = count.min(BATCH_OPERATIONS_MAX) * RESULT_BYTES_EXPECTED;
-    let mut reading =
-        Reading { gather: BatchBuffer::new(REPLY_BYTES_MAX, bytes_expected), siblings: Vec::with_capacity(count) };
+    let mut reading = Reading {
+        gather: BatchBuffer::new(REPLY_BYTES_MAX, 2 * count.min(BATCH_OPERATIONS_MAX)),
+        siblings: Vec::with_capacity(count),
+    };
     let drafts: Vec<(Draft, Receipt)> =
         results.map(|result| (reading.result(result).unwrap_or_else(Draft::Failed), receipt(result))).collect();
     let (gathered, siblings) = (reading.gather.finish(), reading.siblings);
@@ -153,13 +151,13 @@ impl DraftSibling {
     }
 }
 
-struct Reading {
-    gather: BatchBuffer,
+struct Reading<'m> {
+    gather: BatchBuffer<'m>,
     siblings: Vec<DraftSibling>,
 }
 
-impl Reading {
-    fn result(&mut self, result: wire::result::Reader<'_>) -> Result<Draft, Failure> {
+impl<'m> Reading<'m> {
+    fn result(&mut self, result: wire::result::Reader<'m>) -> Result<Draft, Failure> {
         match result.which() {
             Ok(wire::result::Found(found)) => self.found(found.map_err(unreadable)?),
             Ok(wire::result::NotFound(not_found)) => {
@@ -179,7 +177,7 @@ impl Reading {
         }
     }
 
-    fn found(&mut self, found: wire::found::Reader<'_>) -> Result<Draft, Failure> {
+    fn found(&mut self, found: wire::found::Reader<'m>) -> Result<Draft, Failure> {
         let list = found.get_siblings().map_err(unreadable)?;
         let (first, count) = (self.siblings.len(), list.len() as usize);
         if !(1..=SIBLINGS_MAX).contains(&count) {
@@ -198,7 +196,7 @@ impl Reading {
         Ok(Draft::Found { siblings: first..first + count, context: self.context(found.get_context())? })
     }
 
-    fn context(&mut self, context: capnp::Result<&[u8]>) -> Result<Span, Failure> {
+    fn context(&mut self, context: capnp::Result<&'m [u8]>) -> Result<Span, Failure> {
         let context = context.map_err(unreadable)?;
         if context.len() > CONTEXT_BYTES_MAX {
             let got = context.len();
@@ -207,7 +205,7 @@ impl Reading {
         self.add(context)
     }
 
-    fn add(&mut self, bytes: &[u8]) -> Result<Span, Failure> {
+    fn add(&mut self, bytes: &'m [u8]) -> Result<Span, Failure> {
         self.gather
             .add(bytes)
             .map_err(|got| malformed_reply(format!("{got} bytes of results, but the limit is {REPLY_BYTES_MAX}")))

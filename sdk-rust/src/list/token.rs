@@ -25,7 +25,7 @@ pub(crate) fn parse(query: &Query, text: &str) -> Result<Option<Bytes>, Error> {
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| wrong())?;
     let (sort_key, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or_else(wrong)?;
     let sort_key = Bytes::copy_from_slice(sort_key);
-    let is_item = query.address_of(&Item::new(sort_key.clone())).check().is_ok();
+    let is_item = query.addresses()(&Item::new(sort_key.clone())).check().is_ok();
     if is_item && check_of(query, &sort_key) == *check { Ok(Some(sort_key)) } else { Err(wrong()) }
 }
 

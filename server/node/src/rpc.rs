@@ -50,6 +50,7 @@ impl<'d> Arrival<'d> {
             server_micros: u32::try_from(self.at.elapsed().as_micros()).unwrap_or(u32::MAX),
             disk_ms: self.driver.node.store.disk_wait_ms(),
             distance_ms: self.driver.distance_ms(),
+            wants_prompt_copies: self.driver.node.wants_prompt_copies(self.driver.node.clock.tick_of(self.at)),
             region_term: self.driver.node.membership.regions.term(),
             is_region_closed: self.driver.node.membership.regions.is_closed(),
             // First, so that the time is not from before the agreement.

@@ -74,8 +74,10 @@ sometimes! {
     client_hedges,
     /// Forwarded writes whose second copy a witness confirmed.
     witnessed,
-    /// Gets that took the fast path.
+    /// Gets that the local record has answered alone.
     local_gets,
+    /// Those for which another owner has confirmed its digest.
+    confirmed_gets,
     /// Puts without a context whose coordinator first fetched newer versions.
     levelled,
     /// Writes that a node with a slow disk forwarded.

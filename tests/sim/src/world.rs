@@ -46,6 +46,7 @@ pub mod hint_store;
 mod hints;
 mod host;
 mod listing;
+mod local_gets;
 mod losing;
 mod mirrors;
 mod moving;
@@ -293,6 +294,9 @@ impl World {
             Event::Overdue { node, incarnation, call } if self.is_process(node, incarnation) => {
                 self.overdue(node, call);
             }
+            Event::Unconfirmed { node, incarnation, request } if self.is_process(node, incarnation) => {
+                self.confirm(node, request, None);
+            }
             Event::Probe { node, incarnation, peer } if self.is_process(node, incarnation) => self.probe(node, peer),
             Event::WantLayout { node, incarnation, epoch } if self.is_process(node, incarnation) => {
                 self.scheduled_fetches.remove(&(node, incarnation, epoch));
@@ -349,7 +353,12 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
         let (replicas, partition_bits) = (plan.replicas, Some(plan.partition_bits));
         let cluster = u128::from(ring_number(plan)) + 1;
         let desired = Desired { cluster, replicas, partition_bits, buckets, ..Desired::of(members) };
-        return planner::plan(None, &desired).expect("a first ring can be planned").layout;
+        let mut layout = planner::plan(None, &desired).expect("a first ring can be planned").layout;
+        // The other rings stand for those of an earlier release, and are reordered while they run.
+        if plan.seed % 2 == 1 {
+            layout.share_first_owners();
+        }
+        return layout;
     }
     let mut slots = Vec::new();
     for _ in 0..1_u32 << plan.partition_bits {

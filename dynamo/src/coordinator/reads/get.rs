@@ -84,10 +84,13 @@ impl ReadStage {
         }
         let readers = reading.read.tally.next_readers_avoiding(shared.silent(&state.route));
         let is_get = matches!(reading.purpose, Purpose::Get { .. });
+        if is_get && shared.usual_coordinator(state).is_some() {
+            shared.spares.note_read(shared.now, readers.len() == 1);
+        }
         let is_sampled = is_get && shared.repair_samples.take(shared.now);
         // A digest that differs from the local record costs another round trip, so distant owners send their record.
         let has_record = state.route.is_local() && !state.route.is_fallback();
-        if is_get && !is_sampled && has_record && shared.distances.across(&state.route) == 0 {
+        if is_get && !is_sampled && !state.is_disputed && has_record && shared.distances.across(&state.route) == 0 {
             reading.confirming = readers.intersection(state.route.owners());
             reading.confirming.remove(ReplicaIndex::FIRST);
         }

@@ -1,14 +1,17 @@
-//! A fast path for gets that need only this node's replica: no operation state, timers or effects. It declines every
-//! unusual case, including every error, and the caller then submits the get as an ordinary
-//! [`Input`](crate::coordinator::Input).
+//! Serves gets without operation state, timers or effects, if this node's record is the answer: because R is 1, or
+//! because one other owner has the same digest. The driver reads a whole batch, and asks that owner about it in one call.
+//! Every unusual case, including every error, is declined. The driver then submits the get as an
+//! [`Input`](crate::coordinator::Input), whose path also repairs.
 
-use alloc::{boxed::Box, vec};
+use alloc::{boxed::Box, vec::Vec};
+use core::iter;
 
 use bytes::Bytes;
 
 use super::get;
 use crate::{
-    coordinator::{Coordinator, call::Ask, consistency::ResolvedConsistency, route::Route, start},
+    bug::{self, Bug},
+    coordinator::{Coordinator, call::Ask, consistency::ResolvedConsistency, route::Route, start, state::Shared},
     group::{Detail, Item},
     hlc,
     layout::{ConflictRule, NodeIndex, View},
@@ -21,6 +24,9 @@ use crate::{
     version::Object,
 };
 
+/// After an overdue answer, gets take the ordinary path for this long. Its hedges have a budget.
+const PAUSE_MS: u64 = 1_000;
+
 /// A get between [`Coordinator::begin_local_get`] and [`Coordinator::finish_local_get`].
 #[derive(Clone, Copy, Debug)]
 pub struct LocalGet<'o> {
@@ -29,11 +35,25 @@ pub struct LocalGet<'o> {
     rule: ConflictRule,
     me: NodeIndex,
     owner_count: u8,
+    /// The owner whose digest must [confirm](LocalGet::is_confirmed) the reply before it is sent.
+    pub peer: Option<NodeIndex>,
+}
+
+impl LocalGet<'_> {
+    /// Whether the peer's answer to a digest request shows that it has what this node has read.
+    pub fn is_confirmed(own: &ReplicaReply, answer: &ReplicaReply) -> bool {
+        match (own, answer) {
+            (ReplicaReply::Record(_), ReplicaReply::Digest(_)) if bug::is_on(Bug::BatchIgnoresDigest) => true,
+            (ReplicaReply::Record(record), ReplicaReply::Digest(digest)) => record::digest(record) == *digest,
+            (ReplicaReply::Absent, ReplicaReply::Absent) => true,
+            _ => false,
+        }
+    }
 }
 
 impl Coordinator {
-    /// Returns the single local read that can serve an operation, if there is one. The driver must finish or drop the
-    /// get before the next step.
+    /// Returns the local read that can serve an operation, if there is one. The driver must finish or drop the get
+    /// before the next step.
     pub fn begin_local_get<'o>(
         &mut self,
         now: Tick,
@@ -50,16 +70,40 @@ impl Coordinator {
             return None;
         }
         let route = Route::stable(&shared.config.ring, shared.config.me, partition, span.since, consistency.owners);
-        let is_enough = route.is_local() && route.read_quorums(&consistency).ok()?.need() == 1;
-        if !is_enough || (route.owners().len() > 1 && self.shared.repair_samples.is_due(now)) {
+        let first = layout.owners(partition).next();
+        let need = route.read_quorums(&consistency).ok()?.need();
+        let shared = &mut self.shared;
+        shared.set_time(now);
+        if !route.is_local() || need > 2 || (route.owners().len() > 1 && shared.repair_samples.is_due(now)) {
             return None;
         }
+        let peer = if need == 2 { Some(shared.confirming_owner(&route)?) } else { None };
         let (me, owner_count) = (route.node(ReplicaIndex::FIRST), route.owner_count);
-        let get = LocalGet { address, without_values: *without_values, rule: consistency.rule, me, owner_count };
+        if first != Some(me) {
+            shared.spares.note_read(now, peer.is_none());
+        }
+        shared.hedges.earn();
+        let get = LocalGet { address, without_values: *without_values, rule: consistency.rule, me, owner_count, peer };
         Some((get, route.read(address.store_key, ReplicaIndex::FIRST, Ask::Whole)))
     }
 
-    /// Fills in an item of this node's list from its record. The result has no receipt; the client builds that. `view`
+    /// How long the driver waits for a peer's digests, in a call with this timeout.
+    pub fn confirmation_wait_ms(&mut self, peer: NodeIndex, timeout_ms: u64) -> u64 {
+        self.shared.silences.silence_ms(peer, timeout_ms)
+    }
+
+    /// A peer has answered the request for digests that was sent at `sent`.
+    pub fn note_confirmation(&mut self, now: Tick, peer: NodeIndex, sent: Tick) {
+        self.shared.silences.note_response(peer, now, Some(sent));
+    }
+
+    /// The driver has waited for a peer's digests in vain.
+    pub fn note_overdue_confirmation(&mut self, now: Tick, peer: NodeIndex, waited_ms: u64) {
+        self.shared.silences.check(peer, now, waited_ms);
+        self.shared.confirmations_resume = now.after(PAUSE_MS);
+    }
+
+    /// Fills in an item of this node's list from its verified record. The result has no receipt; the client builds that. `view`
     /// is the replica's view. While the partition is moving, the item has no digest, and clients read it with a get.
     pub fn describe_item(
         &self,
@@ -70,7 +114,7 @@ impl Coordinator {
         detail: Detail,
         now: u64,
     ) {
-        let Ok(summary) = record::summary(&address.store_key, record) else { return };
+        let Ok(summary) = record::summary_of_verified(record) else { return };
         item.siblings = u16::try_from(summary.live_at(now)).unwrap_or(u16::MAX);
         item.value_bytes = summary.value_bytes;
         let (shared, layout) = (&self.shared, self.shared.layout());
@@ -101,10 +145,20 @@ impl Coordinator {
         let config = &self.shared.config;
         let context = token::seal_object(&config.token_key, &get.address.store_key, &object);
         let outcome = get::show(&object, get.rule, hlc::clock_of(now_wall_ms), get.without_values, context);
-        let (answered, epoch) = (vec![get.me], config.ring.epoch());
+        let answered: Vec<NodeIndex> = iter::once(get.me).chain(get.peer).collect();
+        let (need, epoch) = (answered.len() as u8, config.ring.epoch());
         Some(Reply {
             outcome,
-            receipt: Receipt { answered, epoch, need: 1, replicas: get.owner_count, ..Receipt::default() },
+            receipt: Receipt { answered, epoch, need, replicas: get.owner_count, ..Receipt::default() },
         })
+    }
+}
+
+impl Shared {
+    /// The owner that an ordinary get would ask too, if it is close and responds.
+    fn confirming_owner(&self, route: &Route) -> Option<NodeIndex> {
+        let peer = route.node(route.nearest_by_index(2).iter().find(|replica| !route.is_me(*replica))?);
+        let is_calm = self.now >= self.confirmations_resume && !self.silences.is_any_silent(self.now);
+        (is_calm && self.distances.farthest_ms() == 0 && !self.is_unreachable(peer)).then_some(peer)
     }
 }

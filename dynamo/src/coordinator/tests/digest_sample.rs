@@ -1,7 +1,10 @@
-//! Tests for gets on a busy node, most of which ask only R owners, and for the local fast path at R = 1.
+//! Tests for gets on a busy node, most of which ask only R owners, and for those that the local record answers.
 
 use super::*;
-use crate::bug::{Bug, assert_noticed};
+use crate::{
+    bug::{Bug, assert_noticed},
+    coordinator::LocalGet,
+};
 
 /// A quorum get that has read `object` locally and waits for the digest of node 1.
 fn unsampled_get(object: &Object) -> (TestCoordinator, CallId) {
@@ -124,7 +127,7 @@ fn the_fast_path_gives_the_ordinary_reply_and_declines_errors() {
 }
 
 #[test]
-fn the_fast_path_declines_gets_that_involve_another_node() {
+fn the_fast_path_declines_gets_that_need_more_than_one_digest() {
     let is_local = |me, burst, consistency| {
         let mut desk =
             TestCoordinator::with(4, 3, |config| (config.me, config.repair_burst) = (Some(NodeIndex(me)), burst));
@@ -133,7 +136,45 @@ fn the_fast_path_declines_gets_that_involve_another_node() {
     assert!(is_local(0, 0, at(Level::One)));
     assert!(!is_local(3, 0, at(Level::One)), "not an owner");
     assert!(!is_local(0, 1, at(Level::One)), "sampled");
-    assert!(!is_local(0, 0, at(Level::Quorum)) && !is_local(0, 0, Consistency::ATOMIC));
+    assert!(!is_local(0, 0, at(Level::All)) && !is_local(0, 0, Consistency::ATOMIC));
+}
+
+#[test]
+fn a_quorum_get_of_a_batch_names_the_owner_that_must_confirm_it() {
+    let operation = get_at(at(Level::Quorum));
+    let peer = |desk: &mut TestCoordinator| desk.coordinator.begin_local_get(desk.now, &operation).map(|it| it.0.peer);
+    let mut desk = TestCoordinator::with(3, 3, |config| config.repair_burst = 0);
+    assert_eq!(peer(&mut desk), Some(Some(NodeIndex(1))));
+    desk.coordinator.note_overdue_confirmation(desk.now, NodeIndex(1), 10);
+    assert_eq!(peer(&mut desk), None, "the ordinary path hedges");
+    desk.pass(60_000);
+    desk.cut_off(1);
+    assert_ne!(peer(&mut desk), Some(Some(NodeIndex(1))));
+}
+
+#[test]
+fn only_the_same_record_confirms_a_get() {
+    assert_noticed(Bug::BatchIgnoresDigest, || {
+        let (milk, eggs) = (written(1, "milk"), written(2, "eggs"));
+        let owns = [ReplicaReply::Record(record_of(&milk)), ReplicaReply::Absent];
+        let [same, other] = [&milk, &eggs].map(|object| ReplicaReply::Digest(digest_of(object)));
+        for (at, answer) in [same, ReplicaReply::Absent, other, ReplicaReply::Corrupt].iter().enumerate() {
+            assert_eq!(owns.each_ref().map(|own| LocalGet::is_confirmed(own, answer)), [at == 0, at == 1]);
+        }
+    });
+}
+
+#[test]
+fn a_disputed_get_asks_for_the_record_at_once() {
+    let mut desk = TestCoordinator::with(3, 3, |config| config.repair_burst = 0);
+    let (request, operation, deadline) = (RequestId(1), get_at(at(Level::Quorum)).into(), desk.now.after(BUDGET_MS));
+    desk.step(Input::Disputed { request, operation, hops: 0, deadline, now_wall_ms: WALL_MS });
+    let (old, local, remote) = (written(1, "milk"), desk.local_read(), desk.read_at(1));
+    let new = overwritten(&old, 2, value("eggs"));
+    desk.answer_local(local, ReplicaReply::Record(record_of(&old)));
+    desk.answer(remote, ReplicaReply::Record(record_of(&new)));
+    assert_eq!(values(&desk.reply().outcome), ["eggs"]);
+    assert_eq!(desk.repairs(), [(0, new)]);
 }
 
 fn get_at(consistency: Consistency) -> Operation {

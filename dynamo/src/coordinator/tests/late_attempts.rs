@@ -550,6 +550,22 @@ fn an_owner_that_may_have_missed_a_put_replaces_it() {
 }
 
 #[test]
+fn an_owner_that_becomes_first_replaces_a_put_whose_copy_it_lacks() {
+    assert_noticed(Bug::NewFirstOwnerTrustsItself, || {
+        let mut owners = Owners::new(Level::Quorum);
+        owners.put(&[0, 1], "first");
+        let desk = &mut owners.nodes[2].0;
+        let behind = desk.coordinator.heartbeat(desk.now, false).behind;
+        desk.coordinator.note_synced(&behind);
+        let reordered = ring_of(Layout { epoch: 5, slots: vec![2, 1, 0], ..layout(3, 3) });
+        desk.coordinator.set_ring(desk.now, Some(NodeIndex(2)), reordered, &mut desk.effects);
+        owners.put(&[2, 1], "second");
+        assert_eq!(owners.nodes[2].0.coordinator.counters().caught_up, 1);
+        assert_eq!(owners.values(), ["second"]);
+    });
+}
+
+#[test]
 fn an_owner_that_is_unaware_of_its_absence_replaces_the_put_that_it_missed() {
     // Node 2 has nothing to report, and the retry's clock is ahead of the new put's.
     for peer in [1, 2] {

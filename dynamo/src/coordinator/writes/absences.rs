@@ -5,7 +5,7 @@
 //! If this node is unaware that it missed a write, the owners' responses to the put reveal it, and the put's version is
 //! created again.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
         missed_writes::HEARTBEAT_MS,
         state::{OperationState, Shared},
     },
-    layout::{ConflictRule, NodeIndex},
+    layout::{ConflictRule, Layout, NodeIndex},
     operation::{Action, Basis},
     quorum::ReplicaSet,
     tick::Tick,
@@ -133,9 +133,21 @@ impl Shared {
     }
 
     /// The key's first owner, unless that is this node.
-    fn usual_coordinator(&self, state: &OperationState) -> Option<NodeIndex> {
+    pub(in crate::coordinator) fn usual_coordinator(&self, state: &OperationState) -> Option<NodeIndex> {
         let layout = self.layout();
         let first = layout.owners(layout.partition(&state.operation.address.store_key.id())).next();
         first.filter(|_| first != self.config.me)
     }
+}
+
+/// The nodes from which `me` takes over the coordination of some partition. Their latest writes may still be on the way.
+pub(in crate::coordinator) fn former_first_owners(
+    before: &Layout,
+    after: &Layout,
+    me: Option<NodeIndex>,
+) -> BTreeSet<NodeIndex> {
+    let doublings = after.partition_bits.saturating_sub(before.partition_bits);
+    let taken = (0..after.partitions()).filter(|at| after.owners(*at).next() == me && after.keeps_owners(before, *at));
+    let former = taken.filter_map(|partition| before.owners(partition >> doublings).next());
+    former.filter(|node| Some(*node) != me && !bug::is_on(Bug::NewFirstOwnerTrustsItself)).collect()
 }

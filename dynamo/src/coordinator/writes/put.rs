@@ -37,6 +37,8 @@ pub(in crate::coordinator) struct WriteStage {
     tally: WriteTally,
     /// Replicas and fallbacks that have not answered yet.
     pending: ReplicaSet,
+    /// The owners whose copies were [held](super::spare_copies).
+    spares: ReplicaSet,
     /// The object with the minted version, as a record; `None` before it is minted.
     record: Option<Bytes>,
     version: Option<MintedVersion>,
@@ -115,6 +117,7 @@ impl WriteStage {
         Self {
             tally: WriteTally::new(quorums, ReplicaIndex::FIRST, unreachable),
             pending: ReplicaSet::NONE,
+            spares: ReplicaSet::NONE,
             record: None,
             version: None,
             tag: None,
@@ -218,7 +221,7 @@ impl WriteStage {
             }
         };
         let answer = refusal.as_ref().map_or(WriteAnswer::Durable, |(answer, _)| *answer);
-        self.count(ReplicaIndex::FIRST, answer, state);
+        self.count(ReplicaIndex::FIRST, answer, state, shared);
         match (refusal, &self.record) {
             // Nothing was sent to other nodes, so the replica's error describes the whole write.
             (Some((_, failure)), None) => self.fail(failure, state, shared),
@@ -269,7 +272,7 @@ impl WriteStage {
             }
         };
         shared.counters.hints_refused += u64::from(is_fallback && answer != WriteAnswer::Durable);
-        self.count(replica, answer, state);
+        self.count(replica, answer, state, shared);
         self.conclude(state, shared)
     }
 
@@ -287,7 +290,7 @@ impl WriteStage {
             shared.observe_reported_view(reported, state) || (state.is_behind() && self.record.is_none());
         let may_restart = has_newer_view && !state.is_answered;
         if may_restart {
-            self.count(replica, WriteAnswer::Refused, state);
+            self.count(replica, WriteAnswer::Refused, state, shared);
         }
         may_restart
     }
@@ -364,6 +367,7 @@ impl WriteStage {
         if let Some(retained) = minted.retained {
             self.checkpoint = retained.checkpoint;
         }
+        self.spares = shared.spare_owners(state, self.tally.quorums().need());
         self.send_out(minted.record, state, shared);
         let context =
             minted.seen.map(|seen| token::seal(&shared.config.token_key, &state.operation.address.store_key, &seen));
@@ -391,10 +395,16 @@ impl WriteStage {
             ReplicaAction::Hint { target, record }
         };
         let operation = ReplicaRequest { view: state.route.view, store_key: state.operation.address.store_key, action };
-        shared.effects.push(Effect::Peer { to: state.route.node(replica), call, operation });
+        let copy = Effect::Peer { to: state.route.node(replica), call, operation };
+        if self.spares.contains(replica) { shared.hold(copy, self.record_bytes()) } else { shared.effects.push(copy) }
     }
 
-    fn count(&mut self, replica: ReplicaIndex, answer: WriteAnswer, state: &OperationState) {
+    fn count(&mut self, replica: ReplicaIndex, answer: WriteAnswer, state: &OperationState, shared: &mut Shared) {
+        if !self.spares.is_empty() && answer != WriteAnswer::Durable {
+            shared.stop_holding();
+        } else if self.spares.contains(replica) && !state.is_answered {
+            shared.note_spare_needed(state);
+        }
         self.tally.on_reply(replica, state.route.view, answer);
         if answer != WriteAnswer::Durable && state.route.fallbacks().contains(replica) {
             self.fallbacks.failed(replica);

@@ -52,6 +52,11 @@ impl Disks {
         is_disk_slower(self.of(node).saturating_sub(detour_ms), self.of(other))
     }
 
+    /// Whether writes wait for the disk of `node` at least twice as long as for that of `other`, and noticeably so.
+    pub(in crate::coordinator) fn lags(&self, node: NodeIndex, other: NodeIndex) -> bool {
+        self.of(node) > self.of(other).saturating_mul(2).saturating_add(1)
+    }
+
     /// Adjusts to a new layout, in which a new node may have the index of a removed one.
     pub(in crate::coordinator) fn follow(&mut self, before: &Layout, after: &Layout) {
         self.waits_ms.resize(after.members.len(), 0);

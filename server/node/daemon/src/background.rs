@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use control::{
     autopilot, reaper,
-    ring::{custodians, decommission, handover},
+    ring::{custodians, decommission, first_owners, handover},
 };
 use dynamo::autopilot::Autopilot;
 use server::{maintenance, process::lifecycle::NodePhase, worker::NodeParts};
@@ -21,7 +21,7 @@ use crate::host::NodeHost;
 pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::NodeParts>) {
     let (mut tasks, open_connections) = maintenance::start(parts);
     let fetcher = NodeHost::reusing(node, open_connections);
-    let [announcer, spreader, leaver, unsealer, pilot, enforcer] = [node; 6].map(NodeHost::new);
+    let [announcer, spreader, leaver, unsealer, pilot, enforcer, orderer] = [node; 7].map(NodeHost::new);
     tasks.spawn_local(async move { layouts::fetch_missing_layouts(&fetcher).await });
     tasks.spawn_local(async move { own_changes::announce(&announcer).await });
     tasks.spawn_local(discovery::discover_peers(Arc::clone(&node.connector)));
@@ -31,6 +31,7 @@ pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::Node
     tasks.spawn_local(async move { handover::run(&unsealer).await });
     tasks.spawn_local(async move { autopilot::run(&pilot, Autopilot::default()).await });
     tasks.spawn_local(async move { custodians::run(&enforcer).await });
+    tasks.spawn_local(async move { first_owners::run(&orderer).await });
     while_serving(node, tasks.join_next()).await;
 }
 

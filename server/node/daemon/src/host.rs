@@ -103,6 +103,11 @@ impl Host for NodeHost {
         self.ring_snapshot().is_skipped(node)
     }
 
+    fn has_distant_peers(&self) -> bool {
+        let known = self.ring_snapshot();
+        known.others().any(|(index, _)| known.gauges(index).any(|gauge| gauge.is_distant()))
+    }
+
     fn request_layout(&self, epoch: u64) {
         self.fetch_layout(epoch, None);
     }

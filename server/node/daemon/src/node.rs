@@ -47,6 +47,11 @@ impl Node {
         loop {
             let in_flight = self.workers.operations_in_flight();
             if in_flight == 0 {
+                for worker in 0..self.workers.counters.len() {
+                    self.workers.worker_tasks.give(worker, worker::Driver::release_spare_copies).await;
+                }
+                // The workers stop next, and must have written the calls to their sockets by then.
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
                 // Writes that are still queued after the deadline reach the other regions through anti-entropy.
                 let _ = tokio::time::timeout_at(until.into(), self.workers.regions.ask(Message::Flush)).await;
                 return;

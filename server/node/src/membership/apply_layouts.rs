@@ -195,7 +195,7 @@ impl Membership {
 
     /// Whether this node has all data of a partition, so that a single replica may answer for it: see [`PartitionStatus::is_complete`].
     pub fn is_complete(&self, known: &RingSnapshot, partition: u32) -> bool {
-        let row = self.store.partition_status(known.layout().partition_bits, partition);
+        let row = self.store.partition_state(known.layout().partition_bits, partition);
         known.me.zip(row).is_some_and(|(me, row)| row.is_complete(me, &known.ring))
     }
 

@@ -9,6 +9,7 @@ use dynamo::{
     planner::{Desired, PlanError, plan},
     rebalance_progress::RebalanceProgress,
     token::TokenKey,
+    upgrade::Feature,
 };
 
 use crate::config::{ClusterMember, Config, Secret};
@@ -78,8 +79,10 @@ pub fn first_layout(config: &Config, me: NodeId) -> Result<Layout, PlanError> {
 
 /// The first layout of a ring with these members.
 pub fn layout_of_founders(config: &Config, members: Vec<Member>) -> Result<Layout, PlanError> {
+    let is_shared = config.cluster.version >= Feature::SharedFirstOwners.since();
     let desired = Desired {
-        cluster: ring_id(&config.cluster.name, &members),
+        // Founders that plan different layouts must not take them for the same ring.
+        cluster: ring_id(&config.cluster.name, &members) ^ u128::from(is_shared),
         members,
         replacements: BTreeMap::new(),
         replicas: config.cluster.replicas,
@@ -87,7 +90,11 @@ pub fn layout_of_founders(config: &Config, members: Vec<Member>) -> Result<Layou
         buckets: config.buckets.clone(),
         progress: RebalanceProgress::Complete,
     };
-    plan(None, &desired).map(|plan| plan.layout)
+    let mut layout = plan(None, &desired)?.layout;
+    if is_shared {
+        layout.share_first_owners();
+    }
+    Ok(layout)
 }
 
 /// The identity for a new data directory. In a cluster with listed members it comes from the name, because all of them must plan the same

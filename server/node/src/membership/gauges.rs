@@ -13,6 +13,7 @@ pub struct PeerGauge {
     state: AtomicU8,
     round_trip_micros: AtomicU32,
     disk_wait_ms: AtomicU32,
+    is_distant: AtomicBool,
     called: Notify,
     doubted: Notify,
     is_alive_in_gossip: AtomicBool,
@@ -55,6 +56,15 @@ impl PeerGauge {
     /// Stores the peer's disk write latency, and returns the previous value.
     pub(crate) fn waits_for_disk(&self, wait_ms: u32) -> u32 {
         self.disk_wait_ms.swap(wait_ms, Ordering::Relaxed)
+    }
+
+    /// Whether the network's round trip to the peer is long enough to matter.
+    pub fn is_distant(&self) -> bool {
+        self.is_distant.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_distant(&self, is_distant: bool) {
+        self.is_distant.store(is_distant, Ordering::Relaxed);
     }
 
     /// Stores the state after a connection was opened or closed.

@@ -27,12 +27,12 @@ use wire::{DirectAnswer, DirectMethod};
 
 use super::{
     Caller, LinkOwner,
-    links::{Ask, CallKind, CallProgress, Forward, OutgoingCall},
+    links::{CallKind, CallProgress, Forward, OutgoingCall, ReplicaCall},
     outbox::OutgoingBatch,
     timeouts::answer_within,
 };
 use crate::{
-    membership::{ProcessId, RingSnapshot},
+    membership::RingSnapshot,
     process::traces::{Kind, TraceSpan},
 };
 
@@ -44,7 +44,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const FORWARD_SLACK_MS: u64 = 1_000;
 
 /// Why a call has no reply.
-enum NoReply {
+pub(crate) enum NoReply {
     TimedOut,
     Lost,
 }
@@ -53,49 +53,52 @@ impl OutgoingCall {
     /// Sends the call and delivers its results. `mark` is this node's audit sequence number when the call left its
     /// queue; with it, the peer rejects writes that predate a purge of tombstones.
     pub(crate) async fn travel(self, driver: Rc<impl LinkOwner>, mark: u64) {
-        driver.counters().peer_batches_out.one();
         match self {
-            Self::Asks(kind, to, process, execute, departure) => {
-                ask(driver, kind, (to, process, &execute), departure, mark).await;
-            }
+            Self::Asks(call) => ask(driver, call, mark).await,
             Self::Forwards(kind, to, execute, departure) => forward(driver, kind, to, &execute, departure).await,
         }
     }
 }
 
-async fn ask(
-    driver: Rc<impl LinkOwner>,
-    kind: CallKind,
-    (to, process, execute): (NodeIndex, ProcessId, &DirectMethod),
-    departure: OutgoingBatch<Ask>,
-    mark: u64,
-) {
-    let OutgoingBatch { items, deadline, trace } = departure;
-    driver.counters().peer_operations_out.add(items.len() as u64);
-    let span = trace.and_then(|trace| call_span(&*driver, to, kind, trace));
-    let calls: Vec<Option<Caller>> = items.iter().map(|(call, _)| *call).collect();
-    let (header, count) = (header(&*driver, deadline, 0, span.as_ref()), calls.len());
-    let custody_changed_at = driver.connector().membership.custody_changed_at();
-    let reply = execute.call(move |params| {
-        let mut wire = params.init_as::<peer::execute_params::Builder<'_>>().init_request();
-        header.encode(wire.reborrow().init_header());
-        wire.set_mark(mark);
-        wire.set_custody_changed_at(custody_changed_at);
-        encode_peer_operations(wire.init_operations(count as u32), items.iter().map(|(_, operation)| operation));
-    });
-    let record_bytes_max = driver.connector().membership.record_bytes_max();
-    let (owner, of) = (Rc::clone(&driver), Arc::clone(&driver.ring_snapshot()));
-    let read = move |answer: DirectAnswer| {
-        let reply = answer.results()?.get_as::<peer::execute_results::Reader<'_>>()?.get_reply()?;
-        note_header(&owner, &of, to, &ReplyHeader::decode(reply.get_header()));
-        // If the positions can't be decoded, they are ignored, and the results still count.
-        let positions = decode_positions(reply.get_positions()).unwrap_or_default();
-        owner.connector().membership.note_store_positions(&of, to, process, &positions);
-        Ok(decode_peer_results(reply.get_results()?, count, record_bytes_max))
-    };
-    let results = conclude(&driver, to, (kind, deadline), reply, read).await;
-    end(span, &results);
-    let mut results = results.map(|results| results.map(Vec::into_iter));
+impl ReplicaCall {
+    /// Sends the call and returns its results, or the failure of all of them. `mark` as in [`OutgoingCall::travel`].
+    pub(crate) async fn exchange(
+        self,
+        driver: &Rc<impl LinkOwner>,
+        mark: u64,
+    ) -> Result<Result<Vec<ReplicaReply>, Failure>, NoReply> {
+        let Self { kind, to, process, execute, batch: OutgoingBatch { items, deadline, trace } } = self;
+        driver.counters().peer_batches_out.one();
+        driver.counters().peer_operations_out.add(items.len() as u64);
+        let span = trace.and_then(|trace| call_span(&**driver, to, kind, trace));
+        let (header, count) = (header(&**driver, deadline, 0, span.as_ref()), items.len());
+        let custody_changed_at = driver.connector().membership.custody_changed_at();
+        let reply = execute.call(move |params| {
+            let mut wire = params.init_as::<peer::execute_params::Builder<'_>>().init_request();
+            header.encode(wire.reborrow().init_header());
+            wire.set_mark(mark);
+            wire.set_custody_changed_at(custody_changed_at);
+            encode_peer_operations(wire.init_operations(count as u32), items.iter().map(|(_, operation)| operation));
+        });
+        let record_bytes_max = driver.connector().membership.record_bytes_max();
+        let of = Arc::clone(&driver.ring_snapshot());
+        let read = |answer: DirectAnswer| {
+            let reply = answer.results()?.get_as::<peer::execute_results::Reader<'_>>()?.get_reply()?;
+            note_header(driver, &of, to, &ReplyHeader::decode(reply.get_header()));
+            // If the positions can't be decoded, they are ignored, and the results still count.
+            let positions = decode_positions(reply.get_positions()).unwrap_or_default();
+            driver.connector().membership.note_store_positions(&of, to, process, &positions);
+            Ok(decode_peer_results(reply.get_results()?, count, record_bytes_max))
+        };
+        let results = conclude(driver, to, (kind, deadline), reply, read).await;
+        end(span, &results);
+        results
+    }
+}
+
+async fn ask(driver: Rc<impl LinkOwner>, call: ReplicaCall, mark: u64) {
+    let (to, calls) = (call.to, Vec::from_iter(call.batch.items.iter().map(|(caller, _)| *caller)));
+    let mut results = call.exchange(&driver, mark).await.map(|results| results.map(Vec::into_iter));
     let mut next = move || match &mut results {
         Ok(Ok(results)) => results.next().map_or(PeerCallResult::Unanswered, PeerCallResult::Answered),
         Ok(Err(failure)) => PeerCallResult::Answered(ReplicaReply::Failed(failure.clone())),
@@ -116,6 +119,7 @@ async fn forward(
     departure: OutgoingBatch<Forward>,
 ) {
     let OutgoingBatch { items, deadline, trace } = departure;
+    driver.counters().peer_batches_out.one();
     driver.counters().peer_operations_out.add(items.len() as u64);
     let span = trace.and_then(|trace| call_span(&*driver, to, kind, trace));
     let calls: Vec<Caller> = items.iter().map(|(call, _)| *call).collect();
@@ -184,6 +188,9 @@ fn header(driver: &impl LinkOwner, deadline: Tick, hops: u8, span: Option<&Trace
 fn note_header(driver: &Rc<impl LinkOwner>, of: &RingSnapshot, node: NodeIndex, header: &ReplyHeader) {
     driver.note_reported_epoch(header.epoch, of.layout().member(node).map(|member| member.id));
     driver.note_disk_wait(node, header.disk_ms);
+    if header.wants_prompt_copies {
+        driver.send_promptly_to(node);
+    }
     driver.connector().membership.clock.compare(header.wall_ms);
     driver.connector().membership.regions.note_term(node, header.region_term);
 }

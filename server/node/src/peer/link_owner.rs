@@ -47,6 +47,9 @@ pub trait LinkOwner: Sized + 'static {
     /// Records a peer's reported disk write latency.
     fn note_disk_wait(&self, node: NodeIndex, wait_ms: u32);
 
+    /// A peer has asked that no copies of writes be held back for it.
+    fn send_promptly_to(&self, _node: NodeIndex) {}
+
     /// Changes the link to a node, and updates its gauge.
     fn change_peer(self: &Rc<Self>, node: NodeIndex, change: impl FnOnce(Tick, &mut Links)) {
         self.change_links(|now, links| {

@@ -128,10 +128,18 @@ pub(crate) enum CallKind {
 
 /// A call that is about to be sent.
 pub(crate) enum OutgoingCall {
-    /// Operations for the node's replica, either reads or writes.
-    Asks(CallKind, NodeIndex, ProcessId, Rc<DirectMethod>, OutgoingBatch<Ask>),
-    /// Operations for the node's coordinator, likewise.
+    Asks(ReplicaCall),
+    /// Operations for the node's coordinator, either reads or writes.
     Forwards(CallKind, NodeIndex, Rc<DirectMethod>, OutgoingBatch<Forward>),
+}
+
+/// Operations for a node's replica, either reads or writes.
+pub(crate) struct ReplicaCall {
+    pub(super) kind: CallKind,
+    pub(super) to: NodeIndex,
+    pub(super) process: ProcessId,
+    pub(super) execute: Rc<DirectMethod>,
+    pub(super) batch: OutgoingBatch<Ask>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,6 +244,27 @@ impl Links {
         }
     }
 
+    /// Whether this worker can send reads to a peer without queueing them.
+    pub(crate) fn can_read_at_once(&self, to: NodeIndex) -> bool {
+        let is_open = |link: &Link| matches!(link.state, PeerLinkState::Up(_)) && link.takes() && link.reads.is_open();
+        !self.is_relayed(to) && self.get(to).is_some_and(is_open)
+    }
+
+    /// The call for reads whose results the caller handles itself. Only after [`Self::can_read_at_once`].
+    pub(crate) fn read_at_once(
+        &mut self,
+        to: NodeIndex,
+        reads: impl Iterator<Item = ReplicaRequest>,
+        deadline: Tick,
+    ) -> ReplicaCall {
+        let link = self.link(to);
+        let PeerLinkState::Up(up) = &link.state else { unreachable!("the connection was open a moment ago") };
+        let batch = OutgoingBatch { items: reads.map(|read| (None, read)).collect(), deadline, trace: None };
+        (link.is_used, link.calls_in_flight) = (true, link.calls_in_flight + 1);
+        link.reads.note_call();
+        ReplicaCall { kind: CallKind::Read, to, process: up.process, execute: Rc::clone(&up.peer_execute), batch }
+    }
+
     /// Queues an operation for a coordinator.
     pub fn forward(
         &mut self,
@@ -318,9 +347,10 @@ impl Links {
                 (CallKind::Write, &mut link.writes),
             ];
             for (kind, outbox) in asks {
-                while let Some(departure) = outbox.next_call(now, &mut late_asks) {
+                while let Some(batch) = outbox.next_call(now, &mut late_asks) {
                     link.calls_in_flight += 1;
-                    departures.push(OutgoingCall::Asks(kind, to, *process, Rc::clone(peer_execute), departure));
+                    let (process, execute) = (*process, Rc::clone(peer_execute));
+                    departures.push(OutgoingCall::Asks(ReplicaCall { kind, to, process, execute, batch }));
                 }
             }
             let forwards = [

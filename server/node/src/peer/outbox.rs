@@ -144,6 +144,16 @@ impl<T> Outbox<T> {
         Some(departure)
     }
 
+    /// Whether a call could leave now, and would overtake nothing.
+    pub(crate) fn is_open(&self) -> bool {
+        self.waiting.is_empty() && self.in_flight < CALLS_IN_FLIGHT_MAX
+    }
+
+    /// Counts a call that has not passed through the queue. [`Outbox::arrived`] must follow.
+    pub(crate) fn note_call(&mut self) {
+        self.in_flight += 1;
+    }
+
     /// Flags the operations that wait now, for [`Outbox::has_flagged`].
     pub(crate) fn flag_queued(&mut self) {
         self.flagged = self.waiting.len();

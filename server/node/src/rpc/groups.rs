@@ -11,7 +11,7 @@ use dynamo::{
     hlc,
     ident::StoreKey,
     layout::{ConflictRule, View},
-    operation::{ErrorCode, Failure},
+    operation::{Address, ErrorCode, Failure},
     record,
     replica::ReplicaReply,
     tick::Tick,
@@ -40,14 +40,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// data rather than wait for a stalled disk.
 const COMMIT_POLLS_MAX: usize = 50;
 
-/// Returns a page from this node's replica. Records in `index_wait` how long it has waited for a ranking's index to be
+/// Returns a page from this node's replica, and the addresses of its items. Records in `index_wait` how long it has waited for a ranking's index to be
 /// built.
 pub(super) async fn owner_list(
     driver: &Driver,
     header: &RequestHeader,
     query: &Query,
     index_wait: &Cell<Duration>,
-) -> Result<OwnerList, Failure> {
+) -> Result<(OwnerList, Vec<Address>), Failure> {
     let (deadline, any) = (driver.deadline(header.budget_ms), query.any_address().store_key);
     check_owner_of(driver, header.epoch, &any)?;
     driver.node.membership.clock.check_undisputed()?;
@@ -56,10 +56,10 @@ pub(super) async fn owner_list(
         false if query.skip > 0 && is_settled(driver, &any) => skip(driver, query, deadline).await?,
         false => by_key(driver, query, deadline).await?,
     };
-    let (mut done, mut bytes) = (0, 0);
+    let (addresses, mut done, mut bytes) = (Vec::from_iter(list.items.iter().map(query.addresses())), 0, 0);
     loop {
-        let is_prefetched = prefetch_items(driver, query, &list.items[done..]).await?;
-        if describe(driver, query, &mut list, &mut done, &mut bytes, is_prefetched)? {
+        let is_prefetched = prefetch_items(driver, addresses[done..].iter().map(|address| address.store_key)).await?;
+        if describe(driver, query, (&mut list, &addresses), &mut done, &mut bytes, is_prefetched)? {
             break;
         }
         check_deadline(driver, deadline)?;
@@ -67,7 +67,7 @@ pub(super) async fn owner_list(
     }
     // The partition may have been handed off and removed meanwhile.
     check_owner_of(driver, header.epoch, &any)?;
-    Ok(list)
+    Ok((list, addresses))
 }
 
 /// Whether a query only serves to compare this replica with that of another owner. A client asks one owner for the
@@ -101,11 +101,13 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
         by_key(driver, &Query { limit: query.skip, ..query.clone() }, deadline).await?;
     let rule = driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule;
     let (mut skipped, mut items) = (Skipped::default(), items.into_iter());
+    let address_of = query.addresses();
     loop {
-        prefetch_items(driver, query, &items.as_slice()[..items.len().min(CHUNK_RECORDS)]).await?;
+        prefetch_items(driver, items.as_slice().iter().take(CHUNK_RECORDS).map(|item| address_of(item).store_key))
+            .await?;
         let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
         for item in items.by_ref().take(CHUNK_RECORDS) {
-            let key = query.address_of(&item).store_key;
+            let key = address_of(&item).store_key;
             let record = match snapshot.record(key) {
                 ReplicaReply::Record(record) => record::decode(&key, &record).ok().map(|record| record.object),
                 ReplicaReply::Absent => Some(Object::new()),
@@ -144,7 +146,7 @@ fn is_settled(driver: &Driver, any: &StoreKey) -> bool {
 
 fn own_view(driver: &Driver, any: &StoreKey) -> Option<View> {
     let bits = driver.ring_snapshot().layout().partition_bits;
-    driver.node.store.partition_status(bits, any.id().prefix(bits)).map(|status| status.view)
+    driver.node.store.partition_state(bits, any.id().prefix(bits)).map(|status| status.view)
 }
 
 async fn by_score(
@@ -163,7 +165,7 @@ async fn by_score(
     for _ in (0..COMMIT_POLLS_MAX).take_while(|_| commit.is_some() && store.running_commit(any) == commit) {
         sleep(POLL_INTERVAL).await;
     }
-    let named = (!query.start.is_empty()).then(|| query.address_of(&Item::new(query.start.clone())).store_key);
+    let named = (!query.start.is_empty()).then(|| query.addresses()(&Item::new(query.start.clone())).store_key);
     prefetch(store, named.into_iter()).await?;
     let waiting_since = Instant::now();
     loop {
@@ -185,11 +187,10 @@ async fn by_score(
 }
 
 /// Brings the records of the next chunk into memory. Returns whether the store was cold.
-async fn prefetch_items(driver: &Driver, query: &Query, items: &[Item]) -> Result<bool, Failure> {
+async fn prefetch_items(driver: &Driver, keys: impl Iterator<Item = StoreKey>) -> Result<bool, Failure> {
     // A warm store does not ask for the keys.
     let mut is_cold = false;
-    let keys = items.iter().map(|item| query.address_of(item).store_key).inspect(|_| is_cold = true);
-    prefetch(&driver.node.store, keys).await?;
+    prefetch(&driver.node.store, keys.inspect(|_| is_cold = true)).await?;
     Ok(is_cold)
 }
 
@@ -198,7 +199,7 @@ async fn prefetch_items(driver: &Driver, query: &Query, items: &[Item]) -> Resul
 fn describe(
     driver: &Driver,
     query: &Query,
-    list: &mut OwnerList,
+    (list, addresses): (&mut OwnerList, &[Address]),
     done: &mut usize,
     bytes: &mut usize,
     is_prefetched: bool,
@@ -206,7 +207,7 @@ fn describe(
     let view = own_view(driver, &query.any_address().store_key);
     let (mut snapshot, now, pause_at) = (driver.node.store.snapshot().noting_reads(), now(), *bytes + CHUNK_BYTES);
     while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
-        let address = query.address_of(item);
+        let address = &addresses[*done];
         if !is_prefetched && driver.node.store.is_cold(&address.store_key) {
             break;
         }
@@ -216,7 +217,7 @@ fn describe(
                 let is_full = query.detail == Detail::Values && *bytes > VALUES_BYTES_MAX;
                 driver.describe_item(
                     item,
-                    &address,
+                    address,
                     &record,
                     view,
                     if is_full { Detail::Digest } else { query.detail },

@@ -160,14 +160,15 @@ impl Kv {
             let admitted = self.intake.quota.admit(1)?.for_client();
             Ok((super::groups::owner_list(arrival.driver, header, query, &read.index_wait).await?, admitted))
         };
-        let (mut list, _admitted) = self.intake.read_range(&read, serve, |(list, _)| list.items.len()).await?;
+        let ((mut list, addresses), _admitted) =
+            self.intake.read_range(&read, serve, |((list, _), _)| list.items.len()).await?;
         let mut results: Vec<Reply> = list.items.iter_mut().map_while(|item| Some(*item.result.take()?)).collect();
         // Limits count the results as gets. If one refuses them, the client sends those, and retries as usual.
-        let get = |item| {
+        let get = |address| {
             let action = Action::Get { without_values: query.detail != Detail::Values };
-            Ok(Operation { address: query.address_of(item), consistency: Default::default(), action }.into())
+            Ok(Operation { address, consistency: Default::default(), action }.into())
         };
-        let mut gets: Vec<_> = list.items[..results.len()].iter().map(get).collect();
+        let mut gets: Vec<_> = addresses.into_iter().take(results.len()).map(get).collect();
         let caller = self.intake.caller.as_ref().filter(|_| !gets.is_empty());
         if let Ok(buckets) = caller.map(|caller| caller.admit_listed(&mut gets)).transpose()
             && gets.iter().all(Result::is_ok)

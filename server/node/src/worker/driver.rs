@@ -46,6 +46,7 @@ use store::{Completion, CompletionQueue, Flow, HintSubmission, Progress, Rejecte
 pub(crate) use self::clocks::sets_ttl;
 pub use self::counting::RangeRead;
 use self::{
+    local_gets::LocalGets,
     slow::{LateAnswer, SlowLog},
     traced::TracedWrites,
 };
@@ -341,16 +342,19 @@ impl Driver {
             ..Client::new(operations.len(), began, terms.hops > 0, self.span(&operations, terms))
         };
         let knows_time = self.knows_time(&operations, terms.deadline.since(self.node.clock.tick_of(began)));
-        if knows_time && let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
+        let mut local = knows_time.then(|| self.read_locally(&operations, terms, &client)).flatten();
+        if let Some(LocalGets { replies, .. }) = local.take_if(|gets| gets.peer.is_none()) {
+            self.count_local(&operations, &replies, &mut client);
             return Results::Now(replies);
         }
         let asked = |operation: &Command| (Asked::of(operation), operation.address.clone());
         client.asked = operations.iter().map(|operation| operation.as_ref().ok().map(asked)).collect();
         client.unanswered = client.asked.iter().flatten().count();
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
-        match knows_time {
-            true => self.start_in_parts(call, operations, terms),
-            false => self.start_when_settled(call, operations, terms),
+        match local.and_then(|gets| Some((gets.peer?, gets))) {
+            Some(gets) => self.confirm(call, operations, gets, terms),
+            None if knows_time => self.start_in_parts(call, operations, terms),
+            None => self.start_when_settled(call, operations, terms),
         }
         self.state.borrow_mut().clients.results(call)
     }
@@ -375,6 +379,7 @@ impl Driver {
                 }
             }
             state.flow = state.admitted(call.ticket(first)).map(Admitted::flow).unwrap_or_default();
+            state.coordinator.set_pipelined(state.flow.in_flight > 1);
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);
                 let operation = operation.and_then(|operation| self.enabled(operation));

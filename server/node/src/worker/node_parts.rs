@@ -5,11 +5,11 @@ use std::{
     ops::Deref,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
-use dynamo::command::SeenClocks;
+use dynamo::{command::SeenClocks, tick::Tick};
 use parking_lot::Mutex;
 use reports::load::LoadHistory;
 use schema::convert::RepairStatus;
@@ -74,6 +74,8 @@ pub struct NodeParts {
     pub(super) last_calls: LastCalls,
     /// Whether a worker polls instead of sleeping.
     pub(super) is_polling: AtomicBool,
+    /// The latest [`Tick`] until which a worker's reads need copies of writes to arrive at once.
+    pub(super) prompt_copies_until: AtomicU64,
     /// Connections that are open.
     connections: AtomicUsize,
     /// Gives tasks to the workers.
@@ -117,6 +119,7 @@ impl NodeParts {
             refusal_log: Mutex::default(),
             last_calls: LastCalls::new(workers),
             is_polling: AtomicBool::new(false),
+            prompt_copies_until: AtomicU64::new(0),
             connections: AtomicUsize::new(0),
             worker_tasks: WorkerTasks::new(workers),
             shared: Arc::clone(parts),
@@ -134,6 +137,10 @@ impl NodeParts {
     /// Operations in flight on this node.
     pub fn operations_in_flight(&self) -> u64 {
         self.counters.iter().map(|counters| counters.operations_in_flight.read()).sum()
+    }
+
+    pub(crate) fn wants_prompt_copies(&self, now: Tick) -> bool {
+        now.0 < self.prompt_copies_until.load(Ordering::Relaxed)
     }
 
     /// Connections that are open.

@@ -85,6 +85,12 @@ impl Store {
         }))
     }
 
+    /// Like [`Self::partition_status`], without reading a table. Its number of records may be outdated.
+    pub fn partition_state(&self, bits: u8, prefix: u32) -> Option<PartitionStatus> {
+        let mut shards = shards_of(prefix, bits, self.identity().shards);
+        shards.find_map(|number| self.shard(number).views.read().get(&(bits, prefix)).map(PartitionRow::status))
+    }
+
     /// Whether the node still has records of a partition that it has not transferred. A node that is no longer an owner
     /// must give the owners what they lack before it deletes them.
     pub fn has_leftover_records(&self, view: &View) -> bool {

@@ -91,6 +91,7 @@ pub(super) struct ShardRows<'e> {
     counted: Option<StoreKey>,
     /// What was read last: an operation reads a record before it replaces it.
     read: Option<(StoreKey, Option<Bytes>)>,
+    is_read_verified: bool,
     /// Cached records that are about to be read, in the order in which that is expected.
     fetched: VecDeque<(StoreKey, Bytes)>,
     /// The keys of the others, until a lookup waits for the disk and has them prefetched.
@@ -115,6 +116,7 @@ impl<'e> ShardRows<'e> {
             recounted: BucketSizes::default(),
             counted: None,
             read: None,
+            is_read_verified: false,
             fetched: VecDeque::new(),
             uncached: Vec::new(),
             feed: shard.feed_logs.appender(),
@@ -300,15 +302,15 @@ impl Rows for ShardRows<'_> {
     type Error = RowsError;
 
     fn record(&mut self, key: &StoreKey) -> Result<Option<Bytes>, RowsError> {
-        let record = match self.edit.changed(RECORDS, &key.0) {
-            Some(changed) => changed.clone(),
-            None => match self.take_fetched(key) {
-                Some(record) => Some(record),
-                None => self.look_up(key)?,
-            },
-        };
+        let in_memory = self.edit.changed(RECORDS, &key.0).cloned().or_else(|| self.take_fetched(key).map(Some));
+        self.is_read_verified = in_memory.is_some();
+        let record = in_memory.map_or_else(|| self.look_up(key), Ok)?;
         self.read = Some((*key, record.clone()));
         Ok(record)
+    }
+
+    fn is_verified(&self) -> bool {
+        self.is_read_verified
     }
 
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), RowsError> {

@@ -24,10 +24,10 @@ const RECORD_BYTES_USUAL: u64 = 256;
 /// A record larger than the cache's size divided by this is not cached, because it would evict too many others.
 const PARTS_MIN: u64 = 64;
 
-/// The size of a CPU cache line, and how much of a record is prefetched explicitly. The hardware prefetcher reads the
-/// rest.
+/// The size of a CPU cache line, and how much of the start of a record is prefetched: a write reads what precedes the
+/// values, and the names at the end.
 const LINE_BYTES: usize = 64;
-const PREFETCHED_BYTES: usize = 2 << 10;
+const PREFETCHED_BYTES: usize = 320;
 
 #[derive(Debug)]
 pub(crate) struct RecordCache {
@@ -61,7 +61,9 @@ impl RecordCache {
     /// their cache misses; between the steps of a write, each miss would stall on its own.
     pub(crate) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
         let records: Vec<_> = keys.iter().filter_map(|key| Some((*key, self.get(key)?))).collect();
-        let lines = records.iter().flat_map(|(_, record)| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES));
+        let lines = records
+            .iter()
+            .flat_map(|(_, record)| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES).chain(record.last()));
         std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
         records
     }

@@ -35,6 +35,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I7, Bug::RebuildFromOne, 8),
     (Invariant::I7, Bug::ReadQuorumOfOne, 1),
     (Invariant::I7, Bug::CountUnmatchedDigest, 2),
+    (Invariant::I7, Bug::BatchIgnoresDigest, 0),
     (Invariant::I7, Bug::AtomicReadNotWrittenBack, 6),
     (Invariant::I7, Bug::WipedKeepsIdentity, 23),
     (Invariant::I8, Bug::AcknowledgeBeforeDurable, 0),

@@ -41,7 +41,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
         plan.limits.distance_ms = 10;
         return plan;
     }
-    if bug == Bug::CountUnmatchedDigest {
+    if matches!(bug, Bug::CountUnmatchedDigest | Bug::BatchIgnoresDigest) {
         let mut plan = Plan::new(seed);
         plan.limits.repair_burst = 0;
         return plan;

@@ -8,7 +8,7 @@ use std::{future::poll_fn, ops::Deref, pin::pin, rc::Rc, sync::Arc, task::Poll, 
 
 use control::{
     ClusterState, Event as ControlEvent, Host, Tuning, reaper,
-    ring::{custodians, decommission},
+    ring::{custodians, decommission, first_owners},
     upgrade::exchange_settings,
 };
 use dynamo::{custody::Custody, ident::NodeId, layout::Layout, operation::Failure, staging::Change};
@@ -52,6 +52,7 @@ impl World {
         }
         if self.plan.changes_ring() {
             self.spawn(node, async |host| decommission::run(&host).await);
+            self.spawn(node, async |host| first_owners::run(&host).await);
         }
         if self.plan.changes_ring() || self.is_region() || self.plan.custody != Custody::OFF {
             self.spawn(node, async |host| control::ring::handover::run(&host).await);
@@ -177,6 +178,10 @@ impl Host for NodeHost {
         let is_skipped = self.members().is_large() && self.is_down(node);
         self.world().figures.sometimes.skipped_members += u64::from(is_skipped);
         is_skipped
+    }
+
+    fn has_distant_peers(&self) -> bool {
+        self.world().plan.limits.distance_ms > 0
     }
 
     fn request_layout(&self, epoch: u64) {

@@ -137,7 +137,7 @@ impl World {
         }
         let mut list = selection.finish();
         for item in &mut list.items {
-            let address = query.address_of(item);
+            let address = query.addresses()(item);
             if let Some(record) = state.disk.records.get(&address.store_key) {
                 process.coordinator.describe_item(item, &address, record, view, query.detail, hlc::clock_of(wall_ms));
             }

@@ -34,6 +34,7 @@ use super::{
     hint_store::HintStore,
     hints::HintCommit,
     host::{Control, Tables},
+    local_gets::Unconfirmed,
     moving::Waiting,
     peers::Peer,
     queue::{Body, Caller, Event},
@@ -117,6 +118,7 @@ pub(super) struct Process {
     pub(super) calls: BTreeMap<Caller, usize>,
     pub(super) peers: Vec<Peer>,
     pub(super) requests: BTreeMap<RequestId, Pending>,
+    pub(super) unconfirmed: BTreeMap<RequestId, Unconfirmed>,
     /// The reply to a forwarded operation that is being passed on.
     pub(super) relayed: Option<Reply>,
     pub(super) next_request: u64,
@@ -184,7 +186,7 @@ impl Node {
     }
 
     /// When its monotonic clock will show this time.
-    fn when_us(&self, tick: Tick) -> u64 {
+    pub(super) fn when_us(&self, tick: Tick) -> u64 {
         (u128::from(tick.0) * 1_000_000_000).div_ceil(u128::from(self.rate)) as u64
     }
 }
@@ -255,6 +257,7 @@ impl World {
             calls: BTreeMap::new(),
             peers: vec![Peer::default(); self.plan.nodes],
             requests: BTreeMap::new(),
+            unconfirmed: BTreeMap::new(),
             relayed: None,
             next_request: 0,
             imports: Vec::new(),

@@ -149,6 +149,7 @@ impl World {
         match call {
             Caller::Coordinator(call) => self.drive(node, Input::Peer { call, result }),
             Caller::Maintenance(call) => self.maintenance_call_ended(node, call, result),
+            Caller::Confirmation(request) => self.confirm(node, request, Some(result)),
         }
     }
 

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use dynamo::{
     command::Command,
-    coordinator::{CallId, ForwardFailed, PeerCallResult},
+    coordinator::{CallId, ForwardFailed, PeerCallResult, RequestId},
     group::{OwnerList, Query},
     layout::Layout,
     operation::Reply,
@@ -56,6 +56,8 @@ pub(super) enum Event {
     ClockDoubt { node: usize, incarnation: u64 },
     /// A call to a peer has timed out.
     Overdue { node: usize, incarnation: u64, call: Caller },
+    /// A node stops waiting for the digest that would confirm a get.
+    Unconfirmed { node: usize, incarnation: u64, request: RequestId },
     /// A node probes a peer that it considers down.
     Probe { node: usize, incarnation: u64, peer: usize },
     /// A node sends the epoch of its layout to another.
@@ -87,6 +89,7 @@ pub(super) enum Event {
 pub(super) enum Caller {
     Coordinator(CallId),
     Maintenance(CallId),
+    Confirmation(RequestId),
 }
 
 #[derive(Clone, Debug)]
@@ -243,6 +246,7 @@ impl Event {
             Self::ClockTimer { node, .. } => (62, *node as u64),
             Self::ClockDoubt { node, .. } => (64, *node as u64),
             Self::Overdue { node, .. } => (26, *node as u64),
+            Self::Unconfirmed { node, .. } => (90, *node as u64),
             Self::Gossip { node, .. } => (39, *node as u64),
             Self::WantLayout { node, epoch, .. } => (41, epoch << 8 | *node as u64),
             Self::ServeAgain { node, .. } => (40, *node as u64),

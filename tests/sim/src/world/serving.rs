@@ -84,7 +84,7 @@ impl World {
 
     pub(super) fn coordinate(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, deadline: Tick) {
         self.judge_time(node);
-        let (tick, wall_ms) = (self.nodes[node].tick(self.now_us), self.nodes[node].wall_ms(self.now_us));
+        let wall_ms = self.nodes[node].wall_ms(self.now_us);
         let jump_ms = self.clock_jump_ms();
         let resumed = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
@@ -96,10 +96,11 @@ impl World {
         self.oracle.arrived(&judged, jump_ms);
         let pending = Pending { asker, request: judged, deadline, has_witness: operation.attempt.witness.is_some() };
         process.requests.insert(request, pending);
+        // The few clients of a run stand for one with many calls in flight.
+        process.coordinator.set_pipelined(process.requests.len() > 1 || request.0 % 2 == 1);
         self.tell_disks(node);
-        if let Some(reply) = self.answer_locally(node, &operation, tick, wall_ms) {
-            self.figures.sometimes.local_gets += 1;
-            return self.reply(node, request, reply);
+        if self.get_locally(node, request, &operation, hops) {
+            return;
         }
         let is_unrouted = hops == 0 && self.plan.limits.distance_ms > 0;
         let input = match is_unrouted {
@@ -116,12 +117,6 @@ impl World {
         if waiting > limits.operations_max || in_flight > limits.operations_max + limits.lingering_max {
             self.oracle.broken(Invariant::I12, || format!("n{node} holds {waiting} of {in_flight} operations"));
         }
-    }
-
-    fn answer_locally(&mut self, node: usize, operation: &Operation, tick: Tick, wall_ms: u64) -> Option<Reply> {
-        let (get, read) = self.nodes[node].process.as_mut()?.coordinator.begin_local_get(tick, operation)?;
-        let result = self.read(node, &read);
-        self.nodes[node].process.as_ref()?.coordinator.finish_local_get(get, &result, wall_ms)
     }
 
     /// Reports the speed of the disks and the distances to a coordinator, as answers and pings in the server do.

@@ -25,7 +25,11 @@ use reports::{release, upgrade::ROLLBACK_RELEASE};
 use schema::convert::HelloReply;
 use server::{
     config::Config,
-    membership::{Membership, cluster_state::stored_name, founding::random_id},
+    membership::{
+        Membership,
+        cluster_state::stored_name,
+        founding::{first_layout, random_id},
+    },
 };
 use store::Store;
 use tokio::time::timeout;
@@ -63,6 +67,15 @@ pub(super) fn raise(membership: &Membership) -> Result<(), ServeError> {
     membership.raise_version(ClusterVersion::OLDEST).map_err(ServeError::Version)
 }
 
+/// The first layout of a ring. A founder that starts late plans it for the version that the others have founded it at.
+pub(super) fn founders_layout(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<Layout, ServeError> {
+    let mut oldest = config.clone();
+    oldest.cluster.version = ClusterVersion::OLDEST;
+    let earlier = first_layout(&oldest, me)?;
+    let answers = survey(config, tls, other_members(&earlier, me).collect(), false)?;
+    Ok(if answers.iter().any(|(ring, _)| *ring == earlier.cluster) { earlier } else { first_layout(config, me)? })
+}
+
 /// What a founder stores at its first start.
 pub(super) struct Founding {
     prepared: ClusterVersion,
@@ -94,8 +107,8 @@ impl Founding {
         let is_new = layout.members.len() == 1 || config.join.found || Reservation::read(config)?.is_some();
         let unconfirmed = if is_new { wanted } else { ClusterVersion::OLDEST };
         Ok(Some(Self {
-            prepared: answers.iter().map(|versions| versions.prepared).fold(wanted, Ord::min),
-            cluster: answers.iter().map(|versions| versions.cluster.min(wanted)).min().unwrap_or(unconfirmed),
+            prepared: answers.iter().map(|(_, versions)| versions.prepared).fold(wanted, Ord::min),
+            cluster: answers.iter().map(|(_, versions)| versions.cluster.min(wanted)).min().unwrap_or(unconfirmed),
             is_first: answers.is_empty(),
         }))
     }
@@ -145,13 +158,13 @@ fn other_members(layout: &Layout, me: NodeId) -> impl Iterator<Item = &str> {
     others.flat_map(|member| &member.addresses).map(String::as_str)
 }
 
-/// The versions of the nodes that answer at these addresses.
+/// The ring ids and versions of the nodes that answer at these addresses.
 fn survey(
     config: &Config,
     tls: Option<&Tls>,
     addresses: BTreeSet<&str>,
     is_migration: bool,
-) -> Result<Vec<NodeVersions>, ServeError> {
+) -> Result<Vec<(u128, NodeVersions)>, ServeError> {
     // Under its own identity, the others would check this node's data directory.
     let stranger = random_id().map_err(ServeError::System)?;
     let wait = if is_migration { MIGRATION_WAIT } else { START_WAIT };
@@ -159,7 +172,7 @@ fn survey(
     let may_be_plain = is_migration || config.tls.optional;
     let ask = |address| async move {
         match timeout(wait, joining::greet(config, tls, may_be_plain, stranger, address)).await {
-            Ok(Ok((hello, ..))) => versions_of(&hello).map(Some),
+            Ok(Ok((hello, ..))) => versions_of(&hello).map(|versions| Some((hello.cluster, versions))),
             Ok(Err(failure)) if is_migration && failure.code == ErrorCode::Unauthenticated => Err(format!(
                 "the data directory must be migrated, but the node at {address} may still run an older release, and \
                  does not tell its version; nothing was changed. Stop it, or correct the settings: {}",

@@ -11,7 +11,7 @@ use server::{
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::{
         Membership,
-        founding::{cluster_id, differences, first_layout, new_id, random_id},
+        founding::{cluster_id, differences, new_id, random_id},
         recall,
     },
     peer::Connector,
@@ -229,7 +229,7 @@ fn found(
         true => None,
         false => joining::newest_layout(config, tls, me, stop)?,
     };
-    let layout = found.map_or_else(|| first_layout(config, me), Ok)?;
+    let layout = found.map_or_else(|| migrate::founders_layout(config, tls.map(Arc::as_ref), me), Ok)?;
     // A founder that has missed changes of its ring replaces itself, like any node with an empty disk.
     let me = if layout.epoch > 1 { random_id().map_err(ServeError::System)? } else { me };
     Ok((me, Some(layout)))

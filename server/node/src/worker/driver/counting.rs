@@ -22,6 +22,8 @@ use crate::{
         request::{Request, Target},
     },
 };
+use dynamo::tick::Tick;
+use std::sync::atomic::Ordering;
 
 /// A request for many keys of this node's own replica.
 #[derive(Debug)]
@@ -129,6 +131,10 @@ impl Driver {
 
     /// Copies the coordinator's counters for `status`.
     pub(super) fn publish(&self, coordinator: &Coordinator) {
+        let Tick(until) = coordinator.wants_prompt_copies_until();
+        if until > self.node.prompt_copies_until.load(Ordering::Relaxed) {
+            self.node.prompt_copies_until.fetch_max(until, Ordering::Relaxed);
+        }
         let counted = coordinator.counters();
         let counters = &self.counters;
         counters.forwards.set(counted.forwarded);

@@ -22,6 +22,6 @@ impl Driver {
     }
 }
 
-pub(super) fn needed_feature(operation: &Operation) -> Option<Feature> {
+fn needed_feature(operation: &Operation) -> Option<Feature> {
     operation.action.idempotency_key().map(|_| Feature::IdempotencyKeys)
 }

@@ -1,18 +1,34 @@
-//! A fast path that answers a batch immediately if it consists of gets that need only this node's replica, and no disk
-//! read.
+//! Answers a batch of gets from this node's records, without an operation in the coordinator for each
+//! ([`dynamo::coordinator::LocalGet`]). If they need a second owner, one call asks it for all digests.
 
-use std::time::Instant;
+use std::{
+    pin::pin,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use dynamo::{
     command::Command,
+    coordinator::{Input, LocalGet, RequestId},
     group::{Detail, Item},
-    layout::View,
+    layout::{NodeIndex, View},
     operation::{Address, Failure, Reply},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
+use tokio::{task::spawn_local, time::timeout};
 
-use super::{Asked, CallOptions, Client, Driver, Request, features::needed_feature, slow::LateAnswer};
+use super::{Asked, CallOptions, Client, Driver, PendingCallId, Request, State, slow::LateAnswer};
 use crate::{maintenance::read_warm, process::clock::wall_ms};
+
+/// A batch of gets that this node's replica has answered.
+pub(super) struct LocalGets {
+    reads: Vec<ReplicaRequest>,
+    records: Vec<ReplicaReply>,
+    pub(super) replies: Vec<Reply>,
+    /// The owner that must confirm the replies.
+    pub(super) peer: Option<NodeIndex>,
+}
 
 impl Driver {
     pub(crate) fn describe_item(
@@ -28,37 +44,46 @@ impl Driver {
         self.state.borrow().coordinator.describe_item(item, address, record, view, detail, now);
     }
 
-    /// The replies to a whole batch, or `None` if any operation must take the ordinary path.
-    pub(super) fn answer_locally(
+    /// Reads a whole batch; `None` if any operation must take the ordinary path.
+    pub(super) fn read_locally(
         &self,
         operations: &[Result<Command, Failure>],
         terms: CallOptions,
-        client: &mut Client,
-    ) -> Option<Vec<Reply>> {
-        let (coordinator, now) = (&mut self.state.borrow_mut().coordinator, self.node.clock.tick_of(client.began));
+        client: &Client,
+    ) -> Option<LocalGets> {
+        let (State { coordinator, links, .. }, now) =
+            (&mut *self.state.borrow_mut(), self.node.clock.tick_of(client.began));
         if client.span.is_some() || terms.deadline <= now || self.node.membership.regions.is_closed() {
             return None;
         }
-        let (mut gets, mut reads) = (Vec::new(), Vec::new());
+        let (mut gets, mut reads) = (Vec::<LocalGet<'_>>::new(), Vec::new());
         for operation in operations {
-            let operation = operation.as_ref().ok().filter(|operation| needed_feature(operation).is_none())?;
-            let (get, read) = coordinator.begin_local_get(now, operation)?;
-            if self.node.store.is_cold(&read.store_key) {
+            let (get, read) = coordinator.begin_local_get(now, operation.as_ref().ok()?)?;
+            let has_peer = match gets.first() {
+                Some(first) => first.peer == get.peer,
+                None => get.peer.is_none_or(|peer| links.can_read_at_once(peer)),
+            };
+            if !has_peer || self.node.store.is_cold(&read.store_key) {
                 return None;
             }
             gets.push(get);
             reads.push(read);
         }
-        let (mut results, mut replies) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
-        read_warm(&self.node.store, &self.node.maintenance, &reads, &mut results);
+        let (mut records, mut replies) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
+        read_warm(&self.node.store, &self.node.maintenance, &reads, &mut records);
         let now_wall_ms = wall_ms();
-        for (get, result) in gets.into_iter().zip(results) {
-            replies.push(coordinator.finish_local_get(get, &result, now_wall_ms)?);
+        for (get, record) in gets.iter().zip(&records) {
+            replies.push(coordinator.finish_local_get(*get, record, now_wall_ms)?);
         }
-        let ended = Instant::now();
-        self.busy_poll.note_event(ended);
-        let took = ended.saturating_duration_since(client.began);
-        for (operation, reply) in operations.iter().flatten().zip(&replies) {
+        self.publish(coordinator);
+        self.busy_poll.note_event(Instant::now());
+        Some(LocalGets { reads, records, replies, peer: gets.first()?.peer })
+    }
+
+    /// Counts the replies to a batch that has needed no other node.
+    pub(super) fn count_local(&self, operations: &[Result<Command, Failure>], replies: &[Reply], client: &mut Client) {
+        let took = client.began.elapsed();
+        for (operation, reply) in operations.iter().flatten().zip(replies) {
             self.count(Some(Asked::of(operation)), &reply.outcome, took, client.is_forwarded);
         }
         if !client.is_forwarded
@@ -68,6 +93,44 @@ impl Driver {
             client.late_answers.push(LateAnswer { operation: 0, node: None, after: took });
             self.note_slow(client, (0, Request::of(first)), reply, took);
         }
-        Some(replies)
+    }
+
+    /// Sends the replies that `peer` confirms in time, and starts the other gets as ordinary operations.
+    pub(super) fn confirm(
+        self: &Rc<Self>,
+        call: PendingCallId,
+        operations: Vec<Result<Command, Failure>>,
+        (peer, LocalGets { reads, records, replies, .. }): (NodeIndex, LocalGets),
+        CallOptions { hops, deadline, .. }: CallOptions,
+    ) {
+        let (driver, sent, state) = (Rc::clone(self), self.now(), &mut *self.state.borrow_mut());
+        let wait_ms = state.coordinator.confirmation_wait_ms(peer, deadline.since(sent)).min(deadline.since(sent));
+        let digests = reads.into_iter().map(|read| ReplicaRequest { action: ReplicaAction::Digest, ..read });
+        let request = state.links.read_at_once(peer, digests, deadline);
+        spawn_local(async move {
+            let mut exchange = pin!(request.exchange(&driver, driver.node.reaping.mark()));
+            let answers = timeout(Duration::from_millis(wait_ms), exchange.as_mut()).await.ok();
+            driver.advance(|now, state, effects| {
+                match &answers {
+                    Some(Ok(_)) => state.coordinator.note_confirmation(now, peer, sent),
+                    Some(Err(_)) | None => state.coordinator.note_overdue_confirmation(now, peer, wait_ms),
+                }
+                let digests = answers.iter().flatten().flatten().flatten().map(Some).chain(std::iter::repeat(None));
+                let gets = operations.into_iter().flatten().zip(replies).zip(records.iter().zip(digests));
+                for (at, ((operation, reply), (record, digest))) in gets.enumerate() {
+                    let (ticket, request) = (call.ticket(at), RequestId(call.ticket(at).0));
+                    if digest.is_some_and(|digest| LocalGet::is_confirmed(record, digest)) {
+                        driver.reply(state, ticket, reply);
+                    } else {
+                        let input = Input::Disputed { request, operation, hops, deadline, now_wall_ms: wall_ms() };
+                        state.coordinator.step(now, input, effects);
+                    }
+                }
+            });
+            // The circuit breaker still needs the outcome.
+            if answers.is_none() {
+                drop(exchange.await);
+            }
+        });
     }
 }

@@ -105,6 +105,7 @@ impl LinkOwner for Driver {
         self.advance(|now, state, effects| {
             change(now, &mut state.links);
             for (node, round_trip_ms) in state.links.new_distances() {
+                self.gauge(node).set_distant(round_trip_ms > 0);
                 state.coordinator.step(now, Input::Distance { node, round_trip_ms }, effects);
             }
             while let Some((node, reachable)) = state.links.next_change() {
@@ -137,6 +138,10 @@ impl LinkOwner for Driver {
                 }
             }
         });
+    }
+
+    fn send_promptly_to(&self, node: NodeIndex) {
+        self.state.borrow_mut().coordinator.send_promptly_to(self.now(), node);
     }
 
     fn note_disk_wait(&self, node: NodeIndex, wait_ms: u32) {

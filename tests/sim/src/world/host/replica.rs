@@ -175,7 +175,7 @@ impl Replica for NodeHost {
         Ok(notes)
     }
 
-    /// Calls leave at once here, so there are no queues to wait for.
+    /// Calls leave at once here, so only held copies are queued.
     async fn drain(&self) -> Result<(), Failure> {
         let (since, task) = (self.now(), self.with_process(|process| process.scheduler.latest_task()));
         self.until(|process| {
@@ -183,6 +183,9 @@ impl Replica for NodeHost {
                 && !process.scheduler.runs_task_up_to(task)
         })
         .await;
+        let mut copies = Vec::new();
+        self.with_process(|process| process.coordinator.release_spare_copies(&mut copies));
+        self.world().execute_all(self.node, copies);
         if self.world().is_region() {
             self.start(|world, drained| world.notify(self.node, Notice::Drain(drained))).await?;
         }

@@ -155,7 +155,7 @@ impl MultiRegionWorld {
         let merged = merge.finish();
         self.seen().region_lists += 1;
         for key in items() {
-            let item = merged.items.iter().find(|item| query.address_of(item) == self.regions.address(key));
+            let item = merged.items.iter().find(|item| query.addresses()(item) == self.regions.address(key));
             match item.map(|item| item.result.as_ref().map(|reply| &reply.outcome)) {
                 Some(Some(Outcome::Found { siblings, .. })) => self.oracle().read(ring, key, self.now_us(), siblings),
                 Some(None) => {}

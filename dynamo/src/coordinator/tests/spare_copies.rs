@@ -1,0 +1,108 @@
+//! Tests for the copies of a write that its quorum does not need, and that are held back to share a flush.
+
+use super::*;
+
+/// A coordinator whose client has other writes in flight.
+fn pipelined(replicas: u8) -> TestCoordinator {
+    let mut desk = TestCoordinator::new(replicas.into(), replicas);
+    desk.coordinator.set_pipelined(true);
+    desk
+}
+
+/// The nodes to which a copy has been sent and not answered.
+fn receivers(desk: &TestCoordinator) -> Vec<u16> {
+    let receiver = |effect: &Effect| match effect {
+        Effect::Peer { to, .. } => Some(to.0),
+        _ => None,
+    };
+    desk.effects.iter().filter_map(receiver).collect()
+}
+
+#[test]
+fn a_spare_copy_follows_the_reply_within_a_few_milliseconds() {
+    let mut desk = pipelined(3);
+    let local = desk.put_and_mint(Level::Quorum);
+    assert_eq!(receivers(&desk), [1]);
+    desk.commit(local, minted(&written(1, "v"), true));
+    assert!(!desk.has_reply());
+    desk.store_at(1);
+    assert_eq!(desk.reply().receipt.answered, [NodeIndex(0), NodeIndex(1)]);
+    desk.pass(5);
+    desk.store_at(2);
+    assert!(desk.is_done());
+}
+
+#[test]
+fn a_failed_copy_releases_the_spare_one_and_ends_the_holding_for_a_second() {
+    let mut desk = pipelined(3);
+    let local = desk.put_and_mint(Level::Quorum);
+    desk.commit(local, minted(&written(1, "v"), true));
+    let (needed, _) = desk.merge_at(1);
+    desk.answer(needed, ReplicaReply::Failed(Failure::new(ErrorCode::StorageFull, "full")));
+    desk.store_at(2);
+    assert_eq!(desk.reply().receipt.answered, [NodeIndex(0), NodeIndex(2)]);
+    for (pause_ms, expected) in [(999, &[1, 2][..]), (1, &[1])] {
+        desk.pass(pause_ms);
+        desk.effects.clear();
+        desk.put_and_mint(Level::Quorum);
+        assert_eq!(receivers(&desk), expected);
+    }
+}
+
+#[test]
+fn a_frozen_owner_delays_a_write_by_the_holding_time_only() {
+    let mut desk = pipelined(3);
+    let local = desk.put_and_mint(Level::Quorum);
+    desk.commit(local, minted(&written(1, "v"), true));
+    desk.pass(5);
+    desk.store_at(2);
+    assert_eq!(desk.reply().receipt.answered, [NodeIndex(0), NodeIndex(2)]);
+}
+
+#[test]
+fn every_copy_leaves_at_once_unless_all_is_well() {
+    let causes: [fn(&mut TestCoordinator); 4] = [
+        |desk| desk.coordinator.set_pipelined(false),
+        |desk| desk.coordinator.send_promptly_to(desk.now, NodeIndex(2)),
+        |desk| desk.step(Input::Disk { node: NodeIndex(1), wait_ms: 20 }),
+        |desk| desk.step(Input::Distance { node: NodeIndex(1), round_trip_ms: 20 }),
+    ];
+    for (at, cause) in causes.into_iter().enumerate() {
+        let mut desk = pipelined(3);
+        cause(&mut desk);
+        desk.put_and_mint(Level::Quorum);
+        assert_eq!(receivers(&desk), [1, 2], "cause {at}");
+    }
+    for level in [Level::One, Level::All] {
+        let mut desk = pipelined(3);
+        desk.put_and_mint(level);
+        assert_eq!(receivers(&desk), [1, 2], "{level:?}");
+    }
+}
+
+#[test]
+fn a_new_layout_or_the_driver_releases_held_copies() {
+    let releases: [fn(&mut TestCoordinator); 2] = [
+        |desk| desk.coordinator.release_spare_copies(&mut desk.effects),
+        |desk| {
+            let ring = ring_of(Layout { epoch: 5, ..layout(5, 5) });
+            desk.coordinator.set_ring(desk.now, Some(NodeIndex(0)), ring, &mut desk.effects);
+        },
+    ];
+    for release in releases {
+        let mut desk = pipelined(5);
+        desk.put_and_mint(Level::Quorum);
+        assert_eq!(receivers(&desk), [1, 2]);
+        release(&mut desk);
+        assert_eq!(receivers(&desk), [1, 2, 3, 4]);
+    }
+}
+
+#[test]
+fn an_owner_that_reads_only_its_own_replica_asks_for_prompt_copies() {
+    for (me, level, asks) in [(2, Level::One, true), (2, Level::Quorum, false), (0, Level::One, false)] {
+        let mut desk = TestCoordinator::with(3, 3, |config| config.me = Some(NodeIndex(me)));
+        desk.get(level);
+        assert_eq!(desk.coordinator.wants_prompt_copies_until() > desk.now, asks, "node {me} at {level:?}");
+    }
+}

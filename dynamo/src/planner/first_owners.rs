@@ -1,0 +1,95 @@
+//! Orders the owners of each partition. The first one coordinates its writes. If partitions with the same owners share
+//! it, their writes travel in the same calls and share a flush on each disk. Between distant zones they are spread
+//! instead, so that no zone's clients pay a round trip for every write.
+
+use alloc::{collections::BTreeMap, vec, vec::Vec};
+use core::cmp::Reverse;
+
+use crate::{
+    layout::{Layout, SLOT_EMPTY},
+    rebalance_progress::RebalanceProgress,
+};
+
+/// How a layout chooses the first owners of the partitions that have the same owners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstOwners {
+    Shared,
+    Spread,
+}
+
+/// The partitions of each set of owners. The sets are sorted by node index.
+type OwnerSets = BTreeMap<Vec<u16>, Vec<u32>>;
+
+impl Layout {
+    /// Whether all partitions with the same owners have the same first owner.
+    pub fn shares_first_owners(&self) -> bool {
+        self.owner_sets().values().all(|partitions| self.common_first(partitions).is_some())
+    }
+
+    /// The successor that differs only in the order of owners, and so moves no data. `None` if the first owners are as
+    /// wanted already.
+    pub fn reordered(&self, wanted: FirstOwners, progress: &RebalanceProgress) -> Option<Self> {
+        let mut next = Self { epoch: self.epoch.checked_add(1)?, parent_hash: self.hash(), ..self.clone() };
+        match wanted {
+            FirstOwners::Shared => next.share_first_owners(),
+            FirstOwners::Spread if self.shares_first_owners() => next.spread_first_owners(),
+            FirstOwners::Spread => {}
+        }
+        next.spans = next.spans_after(self, |partition| progress.is_stable(partition));
+        (next.slots != self.slots).then_some(next)
+    }
+
+    /// Gives each set of owners one first owner. A set that has one keeps it. The others, largest first, get the owner
+    /// that coordinates least for its weight.
+    pub fn share_first_owners(&mut self) {
+        let (mut coordinated, mut open) = (vec![0; self.members.len()], Vec::new());
+        for (owners, partitions) in self.owner_sets() {
+            match self.common_first(&partitions) {
+                Some(first) => coordinated[usize::from(first)] += partitions.len() as u64,
+                None => open.push((owners, partitions)),
+            }
+        }
+        open.sort_by_key(|(_, partitions)| Reverse(partitions.len()));
+        for (owners, partitions) in open {
+            let count = partitions.len() as u64;
+            let burden = |node: &&u16| {
+                let node = usize::from(**node);
+                ((coordinated[node] + count) << 32) / u64::from(self.members[node].weight.max(1))
+            };
+            let Some(&first) = owners.iter().min_by_key(burden) else { continue };
+            coordinated[usize::from(first)] += count;
+            partitions.iter().for_each(|partition| self.put_first(*partition, first));
+        }
+    }
+
+    /// Lets the owners of each set take turns.
+    fn spread_first_owners(&mut self) {
+        for (owners, partitions) in self.owner_sets().into_iter().filter(|(_, partitions)| partitions.len() > 1) {
+            for (partition, first) in partitions.into_iter().zip(owners.into_iter().cycle()) {
+                self.put_first(partition, first);
+            }
+        }
+    }
+
+    fn owner_sets(&self) -> OwnerSets {
+        let mut sets = OwnerSets::new();
+        for partition in 0..self.partitions() {
+            let mut owners: Vec<u16> = self.owners(partition).map(|owner| owner.0).collect();
+            owners.sort_unstable();
+            sets.entry(owners).or_default().push(partition);
+        }
+        sets
+    }
+
+    fn common_first(&self, partitions: &[u32]) -> Option<u16> {
+        let mut firsts =
+            partitions.iter().map(|partition| self.slots[*partition as usize * usize::from(self.replicas)]);
+        firsts.next().filter(|first| *first != SLOT_EMPTY && firsts.all(|other| other == *first))
+    }
+
+    fn put_first(&mut self, partition: u32, first: u16) {
+        let replicas = usize::from(self.replicas);
+        let owners = &mut self.slots[partition as usize * replicas..][..replicas];
+        owners.swap(0, owners.iter().position(|owner| *owner == first).unwrap_or(0));
+    }
+}
