@@ -375,7 +375,8 @@ impl Merger {
         self.reported_epoch = self.reported_epoch.max(page.epoch);
         let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
         let (was_read, is_backlog) = (cursor.log != UNREAD, cursor.read_until == 0);
-        let has_evicted_unseen = cursor.contact != Contact::Live && cursor.log == page.log && page.from > cursor.next;
+        let (has_evicted, was_unseen) =
+            (cursor.log == page.log && page.from > cursor.next, cursor.contact != Contact::Live);
         let is_gap = cursor.advance(turn, &page, self.time_ms) && !is_excused;
         if is_gap && was_read && !self.is_running {
             return self.start_over();
@@ -440,7 +441,7 @@ impl Merger {
         }
         if is_gap && self.is_running {
             self.skipped = self.skipped.max(page.highest_clock);
-            self.is_incomplete |= has_evicted_unseen && self.may_hide_sloppy_write(node);
+            self.is_incomplete |= has_evicted && self.may_hide_sloppy_write(node, was_unseen);
             self.open_gap(node);
         }
         if page.epoch == self.layout.epoch {
@@ -675,12 +676,12 @@ impl Merger {
             && self.partitions().any(is_lost)
     }
 
-    /// Whether a write that this node has evicted while it was out of reach may be in no log that the watch has read.
+    /// Whether a write that this node has evicted may be in no log that the watch has read.
     /// Behind a partition, it may have been acknowledged with a fallback, and the other owners log no late copy. The
-    /// watch of a segment does not read fallbacks.
-    fn may_hide_sloppy_write(&self, node: u64) -> bool {
+    /// watch of a segment does not read fallbacks, so it suspects that of every node that was out of reach.
+    fn may_hide_sloppy_write(&self, node: u64, was_unseen: bool) -> bool {
         let has_fallbacks = read_members(&self.layout).count() > usize::from(self.layout.replicas);
-        has_fallbacks && (!self.segment.is_whole() || self.gaps.iter().any(|other| *other != node))
+        has_fallbacks && (was_unseen && !self.segment.is_whole() || self.gaps.iter().any(|other| *other != node))
     }
 
     fn start_sweep(&mut self) {

@@ -416,9 +416,9 @@ fn a_gap_that_ends_when_the_connection_breaks_is_noticed() {
 
 #[test]
 fn a_write_that_an_owner_and_a_fallback_have_evicted_behind_a_partition_ends_the_watch() {
-    for (evicting, is_incomplete) in [(&[0, 3][..], true), (&[0], false)] {
+    for (evicting, is_cut, is_incomplete) in [(&[0, 3][..], true, true), (&[0, 3], false, true), (&[0], true, false)] {
         let mut world = World::new(5);
-        [0, 3].into_iter().for_each(|node| world.nodes[node].is_cut = true);
+        [0, 3].into_iter().for_each(|node| world.nodes[node].is_cut = is_cut);
         world.poll();
         world.log(&[0, 3], &version(1, 0));
         evicting.iter().for_each(|node| world.nodes[*node].evicted = 1);

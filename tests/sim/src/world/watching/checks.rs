@@ -62,8 +62,9 @@ pub(super) struct Observed {
     pub(super) failing_ms: BTreeMap<usize, u64>,
     /// The nodes that have lost a part of their log before it was read.
     losses: BTreeSet<usize>,
-    /// Those that have evicted it while the watch could not read them, since the last resume.
-    unseen_evictions: BTreeSet<usize>,
+    /// Whether a node has evicted it since the last resume, and whether the watch could not read that node then.
+    has_eviction: bool,
+    has_unseen_eviction: bool,
     /// The nodes that have announced a write (reported that it is coming) which they had not logged.
     announced: BTreeSet<usize>,
     /// How far the nodes' clocks were ahead, in seconds.
@@ -87,7 +88,7 @@ impl Observed {
         self.caught_up.clear();
         self.backlog.clear();
         self.failing_ms.clear();
-        self.unseen_evictions.clear();
+        (self.has_eviction, self.has_unseen_eviction) = (false, false);
     }
 
     fn may_be_old(&self, change: &StoredChange) -> bool {
@@ -106,9 +107,9 @@ impl Observed {
         if is_running && (page.from > request.after || ![page.log, u64::MAX].contains(&request.log)) {
             self.losses.insert(node);
         }
-        let is_unseen = self.failing_ms.contains_key(&node) || !self.read.contains_key(&node);
-        if is_running && is_unseen && request.log == page.log && page.from > request.after {
-            self.unseen_evictions.insert(node);
+        if is_running && request.log == page.log && page.from > request.after {
+            self.has_eviction = true;
+            self.has_unseen_eviction |= self.failing_ms.contains_key(&node) || !self.read.contains_key(&node);
         }
         if !self.caught_up.remove(&node) || request.log != page.log {
             self.backlog.extend(page.changes.iter().map(|change| change.id));
@@ -241,9 +242,8 @@ impl World {
         });
         // Behind a partition, an owner and a fallback may have acknowledged a write that no other log has.
         let has_fallbacks = layouts().any(|layout| layout.members.len() > usize::from(layout.replicas));
-        let hides_sloppy_write =
-            has_fallbacks && !observed.unseen_evictions.is_empty() && (!watcher.segment.is_whole() || lost.len() > 1);
-        let is_lost = is_lost || hides_sloppy_write;
+        let is_unread = observed.has_unseen_eviction && !watcher.segment.is_whole();
+        let is_lost = is_lost || has_fallbacks && (is_unread || observed.has_eviction && lost.len() > 1);
         if !(is_lost || is_given_up || holds_late || lacks_retry || observed.has_primary_moved || is_unconfirmed) {
             self.trace.line(self.now_us, || format!("{merger:?}"));
             self.oracle.broken(Invariant::I34, || format!("{name} reports a gap without a cause; lost logs: {lost:?}"));
