@@ -53,6 +53,8 @@ pub(super) struct Shared {
     pub(super) absences: MissedWrites,
     /// Whether another region is unreachable, so that its clients may retry their writes here.
     pub(super) suspects_region: bool,
+    /// Until when a region that was unreachable may deliver old writes.
+    pub(super) region_backlog_until: Tick,
     /// The key that was last counted in [`Counters::pin_overflows`].
     pub(super) overflowed: Option<Address>,
     pub(super) checkpoints: Checkpoints,
@@ -189,6 +191,7 @@ impl Shared {
             spares: SpareCopies::default(),
             absences: MissedWrites::default(),
             suspects_region: false,
+            region_backlog_until: Tick(0),
             overflowed: None,
             checkpoints: Checkpoints::default(),
             newer_views: ViewCache::default(),

@@ -26,12 +26,18 @@ use crate::{
 /// their coordinators have reported them.
 const SHORT_STALL_CATCH_UP_MS: u64 = 3 * HEARTBEAT_MS;
 
+/// How long after its return a region may still deliver the writes that it took while it was cut off.
+const REGION_BACKLOG_MS: u64 = 3_600_000;
+
 impl Coordinator {
     /// The driver must call this at startup, and then every [`HEARTBEAT_MS`].
     pub fn heartbeat(&mut self, now: Tick, suspects_region: bool) -> Heartbeat {
         let shared = &mut self.shared;
         shared.set_time(now);
         shared.suspects_region = suspects_region;
+        if suspects_region {
+            shared.region_backlog_until = now.after(REGION_BACKLOG_MS);
+        }
         if shared.absences.awake.replace(now).is_none() {
             shared.fall_behind_all();
         }

@@ -63,7 +63,7 @@ impl Shared {
             region: self.role.is_linked.then(|| self.config.ring.newest().cluster as u64),
             since: attempt.since,
             has_idempotency_key,
-            is_partitioned: self.suspects_region || self.may_have_missed_writes(state),
+            is_partitioned: self.now < self.region_backlog_until || self.may_have_missed_writes(state),
             key,
         }
     }
