@@ -114,6 +114,8 @@ impl WriteBackStage {
         if state.is_answered {
             return if self.pending.is_empty() { Transition::End } else { Transition::Wait };
         }
+        // Only this node's replica can tell whether an update has replaced the value since a touch read it.
+        let lacks_own = |replicas: ReplicaSet| state.touches_until.is_some() && replicas.contains(ReplicaIndex::FIRST);
         match self.quorums.verdict(self.holders, self.failed) {
             Verdict::Pending => Transition::Wait,
             Verdict::Lost if state.is_behind() => Transition::Restart,
@@ -123,9 +125,11 @@ impl WriteBackStage {
                 self.fail(failure, state, shared);
                 Transition::End
             }
-            // Only this node's replica can tell whether an update has replaced the value since the touch read it.
-            Verdict::Reached if state.touches_until.is_some() && self.pending.contains(ReplicaIndex::FIRST) => {
-                Transition::Wait
+            Verdict::Reached if lacks_own(self.pending) => Transition::Wait,
+            Verdict::Reached if lacks_own(self.failed) => {
+                let failure = Failure::new(ErrorCode::Unavailable, "the coordinator could not store the new expiry");
+                self.fail(Failure { retryable: true, maybe_applied: true, ..failure }, state, shared);
+                Transition::End
             }
             Verdict::Reached => {
                 if let Some((outcome, receipt, record)) = self.reply.take() {

@@ -224,7 +224,8 @@ impl Round {
             Expected::Anything => true,
             Expected::NoValue(_) => self.live().is_none(),
             Expected::Version { context, expires_by } => {
-                let is_within = |limit: u64| self.live().is_none_or(|version| (1..=limit).contains(&version.expires));
+                // An expired version counts too, or a conflict would not be final.
+                let is_within = |limit: u64| self.value.versions.iter().all(|it| (1..=limit).contains(&it.expires));
                 *context == self.value.seen_value().context && expires_by.is_none_or(is_within)
             }
         }

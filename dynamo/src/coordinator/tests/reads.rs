@@ -432,8 +432,8 @@ fn an_atomic_read_fails_if_it_can_write_to_no_majority() {
     assert!(failure.retryable && !failure.maybe_applied && desk.is_done());
 }
 
-#[test]
-fn a_touch_is_acknowledged_only_once_the_update_that_has_replaced_its_value_is_extended_on_a_majority() {
+/// A touch of `milk` that both peers have stored, and its local write.
+fn touch_at_peers() -> (TestCoordinator, Object, CallId) {
     let mut desk = TestCoordinator::new(3, 3);
     desk.ask(Level::Available, Action::touch(60_000));
     let mut read = written(1, "milk");
@@ -448,7 +448,20 @@ fn a_touch_is_acknowledged_only_once_the_update_that_has_replaced_its_value_is_e
     desk.store_at(1);
     desk.store_at(2);
     assert!(!desk.has_reply(), "an update may have replaced the value here");
+    (desk, read, own)
+}
 
+#[test]
+fn a_touch_that_its_coordinator_cannot_store_is_retried() {
+    let (mut desk, _, own) = touch_at_peers();
+    desk.refuse(own);
+    let failure = desk.failure();
+    assert!(failure.retryable && failure.maybe_applied && desk.is_done());
+}
+
+#[test]
+fn a_touch_is_acknowledged_only_once_the_update_that_has_replaced_its_value_is_extended_on_a_majority() {
+    let (mut desk, read, own) = touch_at_peers();
     let extended = record_of(&overwritten(&read, 1, value("tea")));
     desk.step(Input::LocalWrite { call: own, outcome: ReplicaReply::Record(extended.clone()) });
     assert!(!desk.has_reply(), "no other owner has the extended update");

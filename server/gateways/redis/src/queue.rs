@@ -282,6 +282,7 @@ impl Queues {
                 Ok(done) => {
                     reply_bytes += replies(&done).map(Reply::memory_bytes).sum::<usize>();
                     // Until the first change, jobs depend only on the read.
+                    state.is_expiry_observed &= state.changes > 0;
                     if state.changes == 0 { self.finish(job, done) } else { applied.push((job, done)) }
                 }
             }
