@@ -67,7 +67,7 @@ use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
-/// Beyond [`Traffic::calls_min`], another batch is sent when it has this many operations: enough to amortize
+/// Without a [free call](send_queue::SendQueue::has_free_call), another batch is sent when it has this many operations: enough to amortize
 /// the call's overhead, but few enough that the node always has the next batch while it works on one.
 const BATCH_WANTED: usize = 128;
 
@@ -542,7 +542,7 @@ impl Engine {
             // The circuit breaker needs calls to notice a frozen node.
             && (!queue.window.is_full() || now >= queue.last_sent.max(queue.last_answered) + self.attempt_timeout() / 2)
             && queue.calls < traffic.calls_max(link.calls_max)
-            && (queue.calls < traffic.calls_min(is_distant) && !awaits_more || worth_a_call || waited_enough())
+            && (queue.has_free_call(traffic == Traffic::Writes && !is_distant) && !awaits_more || worth_a_call || waited_enough())
     }
 
     /// Sends one call with the operations that wait in a queue.
@@ -638,7 +638,7 @@ impl Engine {
         let queue = &mut self.links[link.0].queues[traffic];
         queue.calls += 1;
         queue.large_bytes += large;
-        queue.last_sent = now;
+        (queue.last_sent, queue.has_newest_ended) = (now, false);
         if traffic.is_remote() {
             // The node must give up on the other region before the client gives up on the node.
             budget -= budget / 10;

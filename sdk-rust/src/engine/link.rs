@@ -188,6 +188,7 @@ impl Link {
     pub(super) fn call_ended(&mut self, call: &Call) {
         let queue = &mut self.queues[call.traffic];
         queue.calls = queue.calls.saturating_sub(1);
+        queue.has_newest_ended |= call.sent_at == queue.last_sent;
         queue.large_bytes = queue.large_bytes.saturating_sub(call.large_bytes);
         queue.window.used -= if call.traffic.is_remote() { 0 } else { call.tickets.len() };
     }

@@ -54,6 +54,8 @@ pub(super) struct SendQueue {
     /// not reflect the node's load.
     pub(super) window: Window,
     pub(super) last_sent: Instant,
+    /// Whether the newest call has ended. Any call that is still in flight is then slow for a reason of its own.
+    pub(super) has_newest_ended: bool,
     /// After a batch of writes has completed: until when the next may wait for reads whose callers may write next.
     pub(super) refill_until: Instant,
     /// When a call from this queue was last answered, or the connection opened.
@@ -81,12 +83,6 @@ impl Traffic {
         accepted.min(CALLS_MAX).div_ceil(if self.is_remote() { 8 } else { 4 })
     }
 
-    /// The number of calls that may be in flight however few operations the next one has. With two, the node works on
-    /// one while the client handles the other's replies. Writes that wait for a nearby disk gain more from one flush.
-    pub(super) fn calls_min(self, is_distant: bool) -> u32 {
-        if self == Self::Writes && !is_distant { 1 } else { 2 }
-    }
-
     /// How long after a call the next one waits for a fuller batch.
     pub(super) fn gather_max(self) -> Duration {
         match self {
@@ -94,6 +90,15 @@ impl Traffic {
             Self::Writes => GATHER_WRITES_MAX,
             Self::RemoteReads | Self::RemoteWrites => Duration::ZERO,
         }
+    }
+}
+
+impl SendQueue {
+    /// Whether a call may leave however few operations it has. With two in flight, the node works on one while the
+    /// client handles the other's replies. If it `shares_flushes`, the next batch gains more by waiting for the last.
+    pub(super) fn has_free_call(&self, shares_flushes: bool) -> bool {
+        let follows_batch = shares_flushes && self.window.used > 1 && !self.has_newest_ended;
+        self.calls < if follows_batch { 1 } else { 2 }
     }
 }
 
@@ -106,6 +111,7 @@ impl SendQueues {
             large_bytes: 0,
             window: Window::new(now),
             last_sent: now,
+            has_newest_ended: false,
             refill_until: now,
             last_answered: now,
         }))

@@ -238,9 +238,9 @@ impl Engine {
                 None => {}
             }
             self.refresh_health(now, link);
-            if let Some(health) = self.health_of(link)
-                && health.in_flight == 0
-                && halve
+            if halve
+                && self.links[at].queues[Traffic::Reads].calls == 0
+                && let Some(health) = self.health_of(link)
             {
                 health.latency_micros /= 2.0;
             }
