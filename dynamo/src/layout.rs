@@ -18,7 +18,10 @@ pub(crate) mod zones;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::ident::{Id, NodeId, StoreKey, without_mark};
+use crate::{
+    ident::{Id, NodeId, StoreKey, without_mark},
+    upgrade::{ClusterVersion, Feature},
+};
 use spans::Spans;
 
 /// The maximum number of nodes in a layout. A slot is a `u16`, and the last value marks an empty slot.
@@ -209,11 +212,12 @@ impl Layout {
             .map(|&slot| NodeIndex(slot))
     }
 
-    /// The owners of a partition in the order in which they take on its background work. Unlike the first owner, that
-    /// differs among partitions with the same owners.
-    pub fn owners_on_duty(&self, partition: u32) -> impl Iterator<Item = NodeIndex> + Clone + '_ {
+    /// The owners of a partition in the order in which they take on its background work. Since first owners are shared,
+    /// it rotates from one partition to the next.
+    pub fn owners_on_duty(&self, partition: u32, version: ClusterVersion) -> impl Iterator<Item = NodeIndex> + '_ {
         let (owners, count) = (self.owners(partition), self.owners(partition).count());
-        owners.cycle().skip(partition as usize % count.max(1)).take(count)
+        let turn = if version >= Feature::SharedFirstOwners.since() { partition as usize } else { 0 };
+        owners.cycle().skip(turn % count.max(1)).take(count)
     }
 
     /// The view of a partition for a sender that knows only this layout: the oldest configuration that may be active,

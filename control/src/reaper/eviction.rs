@@ -209,7 +209,8 @@ fn dating_ms(host: &impl Host, name: &str) -> u64 {
 async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BTreeMap<u32, View>) -> bool {
     let layout = host.layout();
     let partition = |entry: &Entry| layout.partition(&entry.address.store_key.id());
-    let (own, others): (Vec<_>, Vec<_>) = victims.into_iter().partition(|entry| is_first(host, partition(entry)));
+    let (own, others): (Vec<_>, Vec<_>) =
+        victims.into_iter().partition(|entry| is_first(host, layout.owners(partition(entry))));
     let is_gone = |entry: &Entry| {
         let (store_key, Some(&view)) = (entry.address.store_key, views.get(&partition(entry))) else { return false };
         let read = |action| host.reader()(&ReplicaRequest { view, store_key, action });

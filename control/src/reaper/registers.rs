@@ -72,7 +72,10 @@ async fn free(host: &impl Host, filter: Filter, clock: u64) {
     }
     let mut views: Vec<View> =
         host.partition_statuses().iter().filter(|row| !row.is_moved).map(|row| row.view).collect();
-    views.sort_by_cached_key(|view| (!is_first(host, view.prefix), host.random()));
+    let (layout, version) = (host.layout(), host.own_versions().cluster);
+    let is_on_duty =
+        |partition| partition < layout.partitions() && is_first(host, layout.owners_on_duty(partition, version));
+    views.sort_by_cached_key(|view| (!is_on_duty(view.prefix), host.random()));
     let (mut batch, mut bytes, mut owed) = (Vec::new(), 0, Duration::ZERO);
     for view in views {
         let mut after = None;

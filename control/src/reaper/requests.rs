@@ -97,7 +97,8 @@ async fn execute(host: &impl Host, request: Request) -> Result<Reply, Failure> {
 pub(super) fn with_state<T>(host: &impl Host, read: impl FnOnce(&NodeState<'_>, &Arc<Layout>) -> T) -> T {
     let (known, departures) = (host.members(), host.departures());
     let (layout, rows) = (known.layout(), host.partition_statuses());
-    read(&NodeState { me: known.me, layout, departures: &departures, rows: &rows, wall_ms: host.wall_ms() }, layout)
+    let (wall_ms, version) = (host.wall_ms(), host.own_versions().cluster);
+    read(&NodeState { me: known.me, layout, departures: &departures, rows: &rows, wall_ms, version }, layout)
 }
 
 /// Executes local writes, and reports which were applied.

@@ -69,14 +69,14 @@ pub(super) async fn run<T: Task>(
     Err(Failure::new(ErrorCode::Unavailable, "the audit was abandoned"))
 }
 
-/// Whether this node is the first live owner on duty for a partition. Any owner may free a key, but each starts with the
+/// Whether this node is the first live one of a partition's owners. Any owner may free a key, but each starts with the
 /// partitions for which it is first.
-pub(super) fn is_first(host: &impl Host, partition: u32) -> bool {
+pub(super) fn is_first(host: &impl Host, mut owners: impl Iterator<Item = NodeIndex>) -> bool {
     let known = host.members();
     let is_up = |owner: &NodeIndex| {
         Some(*owner) == known.me || known.layout().member(*owner).is_some_and(|member| !host.is_down(member.id))
     };
-    partition < known.layout().partitions() && known.layout().owners_on_duty(partition).find(is_up) == known.me
+    owners.find(is_up) == known.me
 }
 
 fn is_heavy(ask: &Ask) -> bool {

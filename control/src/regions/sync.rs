@@ -10,10 +10,7 @@ use std::{
     rc::Rc,
 };
 
-use dynamo::{
-    ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick,
-    upgrade::Feature,
-};
+use dynamo::{ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick};
 
 use super::{
     Answer, Host, Link, Membership, Phase, Query, RegionId, Replicator, Reply, Request,
@@ -118,11 +115,8 @@ impl<H: Host> Replicator<H> {
     /// The partitions that this node syncs for all their owners.
     pub(super) fn led_ranges(&self) -> Vec<TreePath> {
         let (mut owned, ring, me) = (self.owned_ranges(), self.host.ring(), self.host.me());
-        let (layout, is_up) = (ring.newest(), |node: &NodeIndex| self.is_up(*node));
-        match self.host.versions().cluster >= Feature::SharedFirstOwners.since() {
-            true => owned.retain(|(at, _)| layout.owners_on_duty(*at).find(is_up) == me),
-            false => owned.retain(|(at, _)| layout.owners(*at).find(is_up) == me),
-        }
+        let version = self.host.versions().cluster;
+        owned.retain(|(at, _)| ring.newest().owners_on_duty(*at, version).find(|node| self.is_up(*node)) == me);
         owned.into_iter().map(|(_, range)| range).collect()
     }
 

@@ -26,6 +26,7 @@ use crate::{
     region_role::RegionRole,
     ring::Ring,
     settings::Settings,
+    upgrade::ClusterVersion,
 };
 
 /// The first and the longest wait between two polls of a step. In a large ring, the longest is a millisecond per node.
@@ -103,7 +104,7 @@ pub struct Audit {
 #[derive(Debug)]
 struct NodeProgress {
     ticket: Ticket,
-    /// The partitions of which the node is the first owner.
+    /// The partitions that the node may sweep.
     partitions: Vec<u32>,
 }
 
@@ -273,7 +274,7 @@ impl Audit {
         Next::Ask(self.pending.iter().map(|&to| Ask::Node { to, request: request(to) }).collect())
     }
 
-    /// Sends a first owner only the information about its own partitions.
+    /// Sends a node only the information about the partitions that it may sweep.
     fn part(&self, mut step: Step, seat: &NodeProgress) -> Step {
         if let Step::Sweep { blocked, .. } = &mut step {
             blocked.extend(seat.partitions.iter().filter(|at| self.blocked.contains(at)));
@@ -350,9 +351,11 @@ impl Audit {
         }
         if self.phase == Phase::Open {
             for partition in 0..layout.partitions() {
-                let first = layout.owners_on_duty(partition).next();
-                if let Some(seat) = first.and_then(|first| self.present.get_mut(&first)) {
-                    seat.partitions.push(partition);
+                // Each node chooses the sweeper by the cluster version that it knows.
+                let sweepers = [ClusterVersion::OLDEST, ClusterVersion::NEWEST]
+                    .map(|it| layout.owners_on_duty(partition, it).next());
+                for sweeper in BTreeSet::from_iter(sweepers.into_iter().flatten()) {
+                    self.present.entry(sweeper).and_modify(|seat| seat.partitions.push(partition));
                 }
             }
         }

@@ -15,6 +15,7 @@ use crate::{
     peer::PartitionStatus,
     region_role::RegionRole,
     settings::Settings,
+    upgrade::ClusterVersion,
 };
 
 /// The lowest audit number. It is above any mark that merely counts drains, since those counts are not stored.
@@ -46,6 +47,7 @@ pub struct NodeState<'n> {
     /// The committed rows of the node's partitions.
     pub rows: &'n [PartitionStatus],
     pub wall_ms: u64,
+    pub version: ClusterVersion,
 }
 
 /// A job for the driver, which reports its completion to [`Participant::finish`].

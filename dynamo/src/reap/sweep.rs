@@ -1,4 +1,4 @@
-//! The scan for purgeable records that a partition's first owner runs during an audit ([`crate::reap`]). It lists the
+//! The scan for purgeable records that one owner of each partition runs during an audit ([`crate::reap`]). It lists the
 //! records that contain only tombstones and expired values and are identical on all owners. Once the audit has proved
 //! that no older copies exist, it has all owners remove them.
 
@@ -99,7 +99,8 @@ impl Sweep {
         let mut partitions = VecDeque::new();
         for row in node.rows.iter().filter(|row| row.view.bits == layout.partition_bits) {
             let owners: Vec<NodeIndex> = layout.owners(row.view.prefix).collect();
-            if node.me.is_none() || owners.first().copied() != node.me || only.is_some_and(|at| at != row.view.prefix) {
+            let sweeper = layout.owners_on_duty(row.view.prefix, node.version).next();
+            if node.me.is_none() || sweeper != node.me || only.is_some_and(|at| at != row.view.prefix) {
                 continue;
             }
             if row.view == layout.settled_view(row.view.prefix) {

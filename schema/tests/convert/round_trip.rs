@@ -307,7 +307,7 @@ proptest! {
         let mut wire: schema::common_capnp::request_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(RequestHeader::decode(Ok(wire.into_reader())), Ok(header));
-        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99, wall_ms: epoch / 2, is_time_agreed: load % 2 == 0 };
+        let header = ReplyHeader { wants_prompt_copies: load % 3 == 0, epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99, wall_ms: epoch / 2, is_time_agreed: load % 2 == 0 };
         let mut wire: schema::common_capnp::reply_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(ReplyHeader::decode(Ok(wire.into_reader())), header);

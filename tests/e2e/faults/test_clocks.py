@@ -36,13 +36,18 @@ _serial = count()
 
 @contextmanager
 def running(*offsets: int) -> Iterator[Region]:
-    """A ring whose nodes' clocks are so many seconds ahead from their first start."""
-    cluster = Cluster(len(offsets))
+    """A ring whose nodes' clocks are so many seconds ahead from their first start.
+
+    Each node coordinates some keys, because a ring of version 4 is not reordered while a change is staged.
+    """
+    cluster = Cluster(len(offsets), {"cluster.version": 4})
     for node, offset in zip(cluster.nodes, offsets, strict=True):
         node.clock = FakeClock(cluster.folder)
         node.clock.offset = offset
     with Regions() as world:
         ring = Region("eu", world.enter_context(cluster), world)
+        ring.run("ring stage reweight n1 101")
+        ring.run("upgrade finalize")
         wait_for(lambda: ring.metric("cluster_version") >= 5 * len(offsets))
         for rule in ("lww", "strong"):
             ring.db.ensure_bucket(rule, conflict_rule=rule)

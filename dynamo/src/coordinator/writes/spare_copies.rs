@@ -25,7 +25,7 @@ const BYTES_MAX: usize = 512 << 10;
 /// No copies are held for this long after a write has needed one.
 const PAUSE_MS: u64 = 1_000;
 
-/// How long a node asks for prompt copies after a get that reads only its own replica.
+/// How long a node asks for prompt copies after a get that reads only its own replica, and how long it gets them.
 const LOCAL_READ_MS: u64 = 60_000;
 
 /// A node also asks for them while it coordinates this many gets a second for other first owners. Its late copies would
@@ -61,7 +61,7 @@ impl Coordinator {
 
     /// A peer has asked for its copies at once.
     pub fn send_promptly_to(&mut self, now: Tick, node: NodeIndex) {
-        self.shared.spares.prompt_until.insert(node, now.after(PAUSE_MS));
+        self.shared.spares.prompt_until.insert(node, now.after(LOCAL_READ_MS));
     }
 
     /// Sends the held copies now. A driver calls this before it waits for its outgoing writes.

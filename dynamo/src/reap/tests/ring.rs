@@ -23,6 +23,7 @@ use crate::{
     region_role::RegionRole,
     replica::ReplicaReply,
     settings::Settings,
+    upgrade::ClusterVersion,
     version::{Actor, Content, Dot, Object, Version},
 };
 
@@ -68,7 +69,7 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn state(&self) -> NodeState<'_> {
         let Self { me, layout, departures, rows, wall_ms } = self;
-        NodeState { me: Some(*me), layout, departures, rows, wall_ms: *wall_ms }
+        NodeState { me: Some(*me), layout, departures, rows, wall_ms: *wall_ms, version: ClusterVersion::NEWEST }
     }
 }
 

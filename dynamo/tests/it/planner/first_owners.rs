@@ -5,6 +5,7 @@ use dynamo::{
     planner::{FirstOwners, plan_change},
     rebalance_progress::RebalanceProgress::Complete,
     staging::Change,
+    upgrade::ClusterVersion,
 };
 
 use super::changes::{first_of, member, owners, staged};
@@ -13,7 +14,11 @@ use super::changes::{first_of, member, owners, staged};
 fn shares(layout: &Layout, is_duty: bool) -> Vec<u32> {
     let mut shares = vec![0; layout.members.len()];
     for partition in 0..layout.partitions() {
-        let first = if is_duty { layout.owners_on_duty(partition).next() } else { layout.owners(partition).next() };
+        let first = if is_duty {
+            layout.owners_on_duty(partition, ClusterVersion::NEWEST).next()
+        } else {
+            layout.owners(partition).next()
+        };
         shares[usize::from(first.unwrap().0)] += 1;
     }
     shares

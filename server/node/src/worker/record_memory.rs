@@ -23,7 +23,7 @@ use store::Snapshot;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Records below this size are not counted, because the limit on operations bounds them well enough.
-const COUNTED_BYTES_MIN: usize = 4 << 10;
+pub(super) const COUNTED_BYTES_MIN: usize = 4 << 10;
 
 /// Number of copies of a record in flight: it is read, rewritten, journaled and sent to two peers. The limit is the
 /// byte limit for requests divided by this.

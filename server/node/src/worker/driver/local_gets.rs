@@ -13,13 +13,13 @@ use dynamo::{
     coordinator::{Input, LocalGet, RequestId},
     group::{Detail, Item},
     layout::{NodeIndex, View},
-    operation::{Address, Failure, Reply},
+    operation::{Action, Address, Failure, Reply},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 use tokio::{task::spawn_local, time::timeout};
 
 use super::{Asked, CallOptions, Client, Driver, PendingCallId, Request, State, slow::LateAnswer};
-use crate::{maintenance::read_warm, process::clock::wall_ms};
+use crate::{maintenance::read_warm, process::clock::wall_ms, worker::record_memory::COUNTED_BYTES_MIN};
 
 /// A batch of gets that this node's replica has answered.
 pub(super) struct LocalGets {
@@ -71,6 +71,14 @@ impl Driver {
         }
         let (mut records, mut replies) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
         read_warm(&self.node.store, &self.node.maintenance, &reads, &mut records);
+        // Without their values, the size of the reply does not limit the records that wait for the peer.
+        let is_large =
+            |record: &ReplicaReply| matches!(record, ReplicaReply::Record(it) if it.len() >= COUNTED_BYTES_MIN);
+        let omits_values = |operation: &Command| matches!(operation.action, Action::Get { without_values: true });
+        if gets.first()?.peer.is_some() && operations.iter().flatten().any(omits_values) && records.iter().any(is_large)
+        {
+            return None;
+        }
         let now_wall_ms = wall_ms();
         for (get, record) in gets.iter().zip(&records) {
             replies.push(coordinator.finish_local_get(*get, record, now_wall_ms)?);
