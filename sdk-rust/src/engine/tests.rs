@@ -210,6 +210,7 @@ impl Bench {
 }
 
 mod attempts;
+mod batches;
 mod locality;
 mod order;
 mod overload;

@@ -215,6 +215,11 @@ impl Plan {
         self.faults.change_ring() || self.autopilot.is_some() || self.regions.is_some()
     }
 
+    /// Whether a ring that may change starts with the first owners that suit the distance between its nodes.
+    pub fn has_fitting_order(&self) -> bool {
+        self.seed % 2 == 1
+    }
+
     fn draw(seed: u64, changes_ring: bool) -> Self {
         let mut random = Random::new(seed);
         let founders = random.between(3, 7) as usize;

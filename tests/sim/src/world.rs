@@ -354,8 +354,8 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
         let cluster = u128::from(ring_number(plan)) + 1;
         let desired = Desired { cluster, replicas, partition_bits, buckets, ..Desired::of(members) };
         let mut layout = planner::plan(None, &desired).expect("a first ring can be planned").layout;
-        // The other rings stand for those of an earlier release, and are reordered while they run.
-        if plan.seed % 2 == 1 {
+        // The others are reordered while they run.
+        if plan.has_fitting_order() == (plan.limits.distance_ms == 0) {
             layout.share_first_owners();
         }
         return layout;

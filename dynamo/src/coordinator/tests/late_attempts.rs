@@ -552,7 +552,7 @@ fn an_owner_that_may_have_missed_a_put_replaces_it() {
 #[test]
 fn an_owner_that_becomes_first_replaces_a_put_whose_copy_it_lacks() {
     assert_noticed(Bug::NewFirstOwnerTrustsItself, || {
-        let mut owners = Owners::new(Level::Quorum);
+        let mut owners = Owners::new(Level::Available);
         owners.put(&[0, 1], "first");
         let desk = &mut owners.nodes[2].0;
         let behind = desk.coordinator.heartbeat(desk.now, false).behind;

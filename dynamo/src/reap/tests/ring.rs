@@ -132,9 +132,11 @@ impl Ring {
         }
     }
 
+    /// The one that sweeps the key comes first.
     pub(super) fn owners(&self, number: u32) -> Vec<usize> {
         let layout = &self.nodes[0].host.layout;
-        layout.owners(layout.partition(&key(number).id())).map(|owner| usize::from(owner.0)).collect()
+        let owners = layout.owners_on_duty(layout.partition(&key(number).id()), ClusterVersion::NEWEST);
+        owners.map(|owner| usize::from(owner.0)).collect()
     }
 
     pub(super) fn store(&mut self, number: u32, record: Bytes) {

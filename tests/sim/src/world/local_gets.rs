@@ -73,7 +73,10 @@ impl World {
         } else {
             process.coordinator.note_overdue_confirmation(now, get.peer, get.wait_ms);
         }
-        let (operation, hops, deadline) = (get.operation, get.hops, process.requests[&request].deadline);
+        let Some(pending) = process.requests.get_mut(&request) else { return };
+        // Values are shown as of now.
+        pending.request.wall_ms = now_wall_ms;
+        let (operation, hops, deadline) = (get.operation, get.hops, pending.deadline);
         self.drive(node, Input::Disputed { request, operation, hops, deadline, now_wall_ms });
     }
 }

@@ -118,9 +118,10 @@ fn no_seed_with_the_autopilot_breaks_an_invariant() {
 
 #[test]
 fn the_autopilot_commits_nothing_without_a_fault_or_request() {
-    for seed in 0..3 {
-        let run = sound(Plan { faults: Faults::NONE, ..Plan::new(seed).with_autopilot() });
-        assert_eq!(run.figures.sometimes.layouts_decided, 0, "seed {seed}");
+    for seed in 0..6 {
+        let plan = Plan { faults: Faults::NONE, ..Plan::new(seed).with_autopilot() };
+        let reorders = u64::from(!plan.has_fitting_order());
+        assert!(sound(plan).figures.sometimes.layouts_decided <= reorders, "seed {seed}");
     }
 }
 

@@ -82,7 +82,8 @@ impl MultiRegionWorld {
             for (place, replicator) in &*self.replicators.borrow() {
                 let host = replicator.host();
                 let (ring, Some(known), Some(me)) = (host.ring(), host.membership(), host.me()) else { continue };
-                let owners = |key: usize| ring.newest().owners(ring.newest().partition(&ids[key]));
+                let (layout, version) = (ring.newest(), host.versions().cluster);
+                let owners = |key: usize| layout.owners_on_duty(layout.partition(&ids[key]), version);
                 let is_led = |key: &usize| owners(*key).find(|node| *node == me || host.is_up(*node)) == Some(me);
                 for link in replicator.link_reports().into_iter().filter(|link| link.sync_age_ms > 0) {
                     let began_ms = host.now().0 - link.sync_age_ms;

@@ -1,0 +1,59 @@
+//! Tests for when a batch of writes holds back the next one, so that they share a flush.
+
+use super::*;
+
+/// A bench with one node and a batch of this many puts in flight.
+fn with_batch(puts: usize) -> Bench {
+    let mut bench = Bench::new(1, 1024);
+    bench.put("connects", 1000);
+    bench.answer(0, &stored());
+    bench.sent.clear();
+    for at in 0..puts {
+        let op_id = OpId { client: 9, sequence: bench.submitted + 1 };
+        let put =
+            Action::Put { value: "v".into(), hash: Some(1), basis: Basis::Local, op_id, seen_clock: 0, ttl_ms: 0 };
+        bench.submit(&format!("batch-{at}"), put, 1000);
+    }
+    bench.settle();
+    bench
+}
+
+fn sizes(bench: &Bench) -> Vec<usize> {
+    bench.sent.iter().map(|(_, operations)| operations.len()).collect()
+}
+
+#[test]
+fn writes_wait_for_a_batch_in_flight_but_reads_do_not() {
+    let mut bench = with_batch(8);
+    bench.put("a", 1000);
+    bench.put("b", 1000);
+    bench.get("c", 1000);
+    assert_eq!(sizes(&bench), [8, 1]);
+    bench.answer(0, &stored());
+    assert_eq!(sizes(&bench), [8, 1, 2]);
+}
+
+#[test]
+fn a_batch_that_was_overtaken_holds_nothing_back() {
+    let mut bench = with_batch(8);
+    bench.put("a", 1000);
+    bench.pass(5);
+    for key in ["b", "c"] {
+        bench.answer(1, &stored());
+        bench.put(key, 1000);
+    }
+    assert_eq!(sizes(&bench), [8, 1, 1, 1]);
+}
+
+#[test]
+fn after_a_slow_batch_writes_wait_a_millisecond_for_the_callers_of_reads() {
+    let mut bench = with_batch(8);
+    bench.pass(4);
+    bench.put("a", 1000);
+    bench.get("b", 1000);
+    bench.answer(0, &stored());
+    bench.put("c", 1000);
+    assert_eq!(sizes(&bench), [8, 1]);
+    bench.pass(1);
+    assert_eq!(sizes(&bench), [8, 1, 2]);
+}
