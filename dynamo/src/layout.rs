@@ -18,10 +18,7 @@ pub(crate) mod zones;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::{
-    ident::{Id, NodeId, StoreKey, without_mark},
-    upgrade::{ClusterVersion, Feature},
-};
+use crate::ident::{Id, NodeId, StoreKey, without_mark};
 use spans::Spans;
 
 /// The maximum number of nodes in a layout. A slot is a `u16`, and the last value marks an empty slot.
@@ -210,14 +207,6 @@ impl Layout {
             .iter()
             .filter(|&&slot| slot != SLOT_EMPTY)
             .map(|&slot| NodeIndex(slot))
-    }
-
-    /// The owners of a partition in the order in which they take on its background work. Since first owners are shared,
-    /// it rotates from one partition to the next.
-    pub fn owners_on_duty(&self, partition: u32, version: ClusterVersion) -> impl Iterator<Item = NodeIndex> + '_ {
-        let (owners, count) = (self.owners(partition), self.owners(partition).count());
-        let turn = if version >= Feature::SharedFirstOwners.since() { partition as usize } else { 0 };
-        owners.cycle().skip(turn % count.max(1)).take(count)
     }
 
     /// The view of a partition for a sender that knows only this layout: the oldest configuration that may be active,

@@ -41,10 +41,10 @@ it('a node that is killed is told as down, and as up when it is back, and nothin
   await Promise.all(Array.from({ length: 100 }, (_, at) => db.put(`key ${at}`, 'a')));
 
   const down = once(db as never, 'nodeDown', { signal: AbortSignal.timeout(EVENT_MS) });
-  await cluster.kill(1);
+  await cluster.kill(0);
   await Promise.all(Array.from({ length: 100 }, (_, at) => db.get(`key ${at}`)));
   const [{ name, node }] = (await down) as [NodeEvent];
-  assert.equal(name, 'n2');
+  assert.equal(name, 'n1');
   assert.match(node, /^[0-9a-f]+/);
   for (const deadline = Date.now() + EVENT_MS; said.length === 0; await sleep(10)) {
     assert.ok(Date.now() < deadline, 'nothing was said about it');
@@ -55,9 +55,9 @@ it('a node that is killed is told as down, and as up when it is back, and nothin
   assert.ok(Math.abs(record!.at.getTime() - Date.now()) < EVENT_MS);
 
   const up = once(db as never, 'nodeUp', { signal: AbortSignal.timeout(EVENT_MS) });
-  await cluster.restart(1);
-  assert.equal(((await up) as [NodeEvent])[0].name, 'n2');
-  assert.deepEqual(seen, ['n2']);
+  await cluster.restart(0);
+  assert.equal(((await up) as [NodeEvent])[0].name, 'n1');
+  assert.deepEqual(seen, ['n1']);
   db.off('nodeDown', listener);
 });
 

@@ -96,7 +96,7 @@ impl Nodes {
         let members: Vec<String> = self.nodes.iter().map(member).collect();
         let members = format!("cluster.members=[{}]", members.join(", "));
         let http = format!("http.listen=127.0.0.1:{}", self.http[number]);
-        let all = [members.as_str(), http.as_str()].into_iter().chain(settings.iter().copied());
+        let all = [members.as_str(), "cluster.version=5", http.as_str()].into_iter().chain(settings.iter().copied());
         self.nodes[number].start(&all.flat_map(|setting| ["--set", setting]).collect::<Vec<_>>());
     }
 

@@ -80,6 +80,9 @@ class Cluster:
         for node in self.nodes:
             if tls:
                 self.certify(node)
+            if program is None:
+                # Otherwise the ring would reorder its owners during the test.
+                node.settings["cluster.version"] = 5
             node.settings |= {"cluster.members": members, **(settings or {})}
 
     def __enter__(self) -> Self:

@@ -156,7 +156,8 @@ def quorate_commands(program: Path, ports: Sequence[int], folder: Path) -> list[
         configuration = folder / f"{port}.toml"
         configuration.write_text(
             f'name = "n{port}"\nlisten = "{HOST}:{port}"\ndata = "{folder / str(port)}"\n'
-            f'[cluster]\nname = "bench"\nsecret = "{secret}"\nreplicas = {min(3, len(ports))}\nmembers = [\n{members}]\n'
+            f'[cluster]\nname = "bench"\nsecret = "{secret}"\nversion = 5\nreplicas = {min(3, len(ports))}\n'
+            f"members = [\n{members}]\n"
         )
         configuration.chmod(0o600)
         commands.append([str(program), "serve", "--config", str(configuration)])

@@ -6,8 +6,9 @@ use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::cmp::Reverse;
 
 use crate::{
-    layout::{Layout, SLOT_EMPTY},
+    layout::{Layout, NodeIndex, SLOT_EMPTY},
     rebalance_progress::RebalanceProgress,
+    upgrade::{ClusterVersion, Feature},
 };
 
 /// How a layout chooses the first owners of the partitions that have the same owners.
@@ -21,6 +22,14 @@ pub enum FirstOwners {
 type OwnerSets = BTreeMap<Vec<u16>, Vec<u32>>;
 
 impl Layout {
+    /// The owners of a partition in the order in which they take on its background work. Since first owners are shared,
+    /// it rotates from one partition to the next.
+    pub fn owners_on_duty(&self, partition: u32, version: ClusterVersion) -> impl Iterator<Item = NodeIndex> + '_ {
+        let (owners, count) = (self.owners(partition), self.owners(partition).count());
+        let turn = if version >= Feature::SharedFirstOwners.since() { partition as usize } else { 0 };
+        owners.cycle().skip(turn % count.max(1)).take(count)
+    }
+
     /// Whether all partitions with the same owners have the same first owner.
     pub fn shares_first_owners(&self) -> bool {
         self.owner_sets().values().all(|partitions| self.common_first(partitions).is_some())

@@ -97,7 +97,7 @@ impl SendQueue {
     /// Whether a call may leave however few operations it has. With two in flight, the node works on one while the
     /// client handles the other's replies. If it `shares_flushes`, the next batch gains more by waiting for the last.
     pub(super) fn has_free_call(&self, shares_flushes: bool) -> bool {
-        let follows_batch = shares_flushes && self.window.used > 1 && !self.has_newest_ended;
+        let follows_batch = shares_flushes && self.window.used > 1 && self.large_bytes == 0 && !self.has_newest_ended;
         self.calls < if follows_batch { 1 } else { 2 }
     }
 }

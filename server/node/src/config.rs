@@ -205,11 +205,11 @@ pub struct Cluster {
     /// ring; change it later with `quorate ring stage`.
     #[config(default = 3)]
     pub replicas: u8,
-    /// The cluster version of a new ring; the latest if unset. Version 4 lets the ring roll back to 0.4.0. A node
-    /// that has data ignores it.
+    /// The cluster version of a new ring; the latest if unset. Version 4 lets the ring roll back to 0.4.0. With 5,
+    /// listed members share flushes from the start instead of after ten seconds. A node that has data ignores it.
     /// #version = 4
     #[config(deserialize_with = parse::version)]
-    pub version: ClusterVersion,
+    pub version: Option<ClusterVersion>,
     /// The nodes that found the ring together. Must be the same on all of them. On a non-loopback
     /// address, they serve once all of them have started. `zone` (failure domain, such as a rack) and `weight`
     /// (relative share of the data) are optional. Ignored once the data directory exists: from then on, add and
@@ -350,6 +350,13 @@ pub struct Log {
     pub slow_ms: u32,
 }
 
+impl Cluster {
+    /// The version of a ring that this node founds.
+    pub fn founding_version(&self) -> ClusterVersion {
+        self.version.unwrap_or(ClusterVersion::NEWEST)
+    }
+}
+
 /// An entry of `cluster.members`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table with a name and an address")]
@@ -433,7 +440,6 @@ impl Config {
     pub fn with_defaults(given: ConfigLayer) -> Self {
         let mut defaults = ConfigLayer::default_values();
         defaults.memory = Some(MemoryLimit::NONE);
-        defaults.cluster.version = Some(ClusterVersion::NEWEST);
         confique::Config::from_layer(given.with_fallback(defaults)).expect("every field has a default")
     }
 

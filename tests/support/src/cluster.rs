@@ -83,7 +83,7 @@ impl Cluster {
         for (node, listen) in cluster.nodes.iter_mut().zip(&options.listen) {
             node.address = listen.to_string();
         }
-        let mut tables = format!("replicas = {}\n", options.replicas);
+        let mut tables = format!("replicas = {}\nversion = 5\n", options.replicas);
         for (at, node) in cluster.nodes.iter().enumerate() {
             let address = options.advertised.get(at).map_or_else(|| node.address.clone(), ToString::to_string);
             let member = format!("name = \"{}\"\naddress = \"{address}\"\nzone = \"z{at}\"", node.name);

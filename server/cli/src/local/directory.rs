@@ -12,6 +12,7 @@ use std::{
 };
 
 use daemon::config::Source;
+use dynamo::upgrade::ClusterVersion;
 use store::Store;
 use tempfile::TempDir;
 
@@ -442,8 +443,9 @@ fn file_text(files: &NodeFiles, ring: &[NodeFiles], setup: &Setup, secret: &str)
     let mut text = format!(
         "# Made by `quorate {maker}`. `quorate config default` explains every key.\n\
          name = \"{name}\"\nlisten = \"{listen}\"\ndata = \"{name}\"\n{workers}\n\
-         [cluster]\nname = \"{maker}\"\nsecret = \"{secret}\"\nreplicas = {}\nmembers = [\n",
+         [cluster]\nname = \"{maker}\"\nsecret = \"{secret}\"\nreplicas = {}\nversion = {}\nmembers = [\n",
         setup.replicas.unwrap_or(REPLICAS_DEFAULT),
+        ClusterVersion::NEWEST.0,
     );
     for (NodeFiles { name, address, .. }, zone) in ring.iter().zip(ZONES.iter().cycle()) {
         let _ = writeln!(text, "  {{ name = \"{name}\", address = \"{address}\", zone = \"{zone}\", weight = 100 }},");

@@ -131,7 +131,7 @@ fn check_cluster(config: &Config) -> Vec<String> {
     }
     let (oldest, newest) = (ClusterVersion::OLDEST, ClusterVersion::NEWEST);
     // Only founding uses it, and refuses a lower one. A file that founded an older ring stays valid.
-    if cluster.version > newest {
+    if cluster.founding_version() > newest {
         errors.push(format!("cluster.version: must be {oldest} to {newest}, or omitted"));
     }
     if cluster.members.len() >= NODES_MAX {

@@ -9,7 +9,7 @@ use dynamo::{
     planner::{Desired, PlanError, plan},
     rebalance_progress::RebalanceProgress,
     token::TokenKey,
-    upgrade::Feature,
+    upgrade::{ClusterVersion, Feature},
 };
 
 use crate::config::{ClusterMember, Config, Secret};
@@ -74,12 +74,14 @@ pub fn first_layout(config: &Config, me: NodeId) -> Result<Layout, PlanError> {
         addresses: vec![member.address],
         state: MemberState::Active,
     };
-    layout_of_founders(config, config.members().into_iter().map(member).collect())
+    // Unless the version is set, the other founders may have planned the ring with an earlier release.
+    let version = config.cluster.version.unwrap_or(ClusterVersion::OLDEST);
+    layout_of_founders(config, config.members().into_iter().map(member).collect(), version)
 }
 
-/// The first layout of a ring with these members.
-pub fn layout_of_founders(config: &Config, members: Vec<Member>) -> Result<Layout, PlanError> {
-    let is_shared = config.cluster.version >= Feature::SharedFirstOwners.since();
+/// The first layout of a ring with these members, all of which support `version`.
+pub fn layout_of_founders(config: &Config, members: Vec<Member>, version: ClusterVersion) -> Result<Layout, PlanError> {
+    let is_shared = version >= Feature::SharedFirstOwners.since();
     let desired = Desired {
         // Founders that plan different layouts must not take them for the same ring.
         cluster: ring_id(&config.cluster.name, &members) ^ u128::from(is_shared),

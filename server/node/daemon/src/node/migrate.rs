@@ -67,13 +67,19 @@ pub(super) fn raise(membership: &Membership) -> Result<(), ServeError> {
     membership.raise_version(ClusterVersion::OLDEST).map_err(ServeError::Version)
 }
 
-/// The first layout of a ring. A founder that starts late plans it for the version that the others have founded it at.
+/// The first layout of a ring. A founder that starts late plans the one that the others have.
 pub(super) fn founders_layout(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<Layout, ServeError> {
-    let mut oldest = config.clone();
-    oldest.cluster.version = ClusterVersion::OLDEST;
-    let earlier = first_layout(&oldest, me)?;
-    let answers = survey(config, tls, other_members(&earlier, me).collect(), false)?;
-    Ok(if answers.iter().any(|(ring, _)| *ring == earlier.cluster) { earlier } else { first_layout(config, me)? })
+    let own = first_layout(config, me)?;
+    let answers = survey(config, tls, other_members(&own, me).collect(), false)?;
+    for version in [ClusterVersion::OLDEST, ClusterVersion::NEWEST] {
+        let mut theirs = config.clone();
+        theirs.cluster.version = Some(version);
+        let layout = first_layout(&theirs, me)?;
+        if answers.iter().any(|(ring, _)| *ring == layout.cluster) {
+            return Ok(layout);
+        }
+    }
+    Ok(own)
 }
 
 /// What a founder stores at its first start.
@@ -97,7 +103,7 @@ impl Founding {
         if layout.index_of(me).is_none() {
             return Ok(None);
         }
-        let wanted = config.cluster.version;
+        let wanted = config.cluster.founding_version();
         if wanted < ClusterVersion::OLDEST {
             let message =
                 format!("cluster.version: this release can't found a ring with version {wanted}; remove the setting");
@@ -117,7 +123,7 @@ impl Founding {
     /// too, but have met a peer or hold records.
     pub(super) fn was_interrupted(config: &Config, store: &Store, membership: &Membership) -> bool {
         membership.own_versions().cluster == ClusterVersion::UNSET
-            && config.cluster.version >= ClusterVersion::OLDEST
+            && config.cluster.founding_version() >= ClusterVersion::OLDEST
             && membership.layout().epoch == 1
             && membership.known_peers.is_empty()
             && store.status().records() == 0

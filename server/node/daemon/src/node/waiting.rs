@@ -159,7 +159,11 @@ impl WaitingNode {
         if let Some(action) = &reservation.autopilot {
             action.check()?;
         }
-        let layout = layout_of_founders(&self.config, founders.into_iter().map(Into::into).collect());
+        let layout = layout_of_founders(
+            &self.config,
+            founders.into_iter().map(Into::into).collect(),
+            self.config.cluster.founding_version(),
+        );
         let layout = layout.map_err(|error| invalid(error.to_string()))?;
         self.reserve(reservation)?;
         self.founded.replace(Some(layout));
@@ -176,7 +180,7 @@ impl WaitingNode {
             cluster: ClusterOptions {
                 name: cluster.name.clone(),
                 replicas: cluster.replicas,
-                version: cluster.version.0,
+                version: cluster.founding_version().0,
             },
         }
     }

@@ -295,6 +295,7 @@ fn a_late_founder_that_reaches_nobody_does_not_finalize() {
         let (mut cluster, _) = without_last_founder(4).await;
         (0..2).for_each(|node| cluster.end_node(node));
         cluster.options.settings.clear();
+        cluster.sets_version = false;
         [2, 0, 1].into_iter().for_each(|node| cluster.start_node(node));
         let client = cluster.client(0).await;
         until(async || client.status().await.peers.iter().all(|peer| peer.state == "up")).await;
@@ -307,6 +308,7 @@ fn a_late_founder_keeps_the_version_of_its_ring() {
     local(async {
         let (mut cluster, _) = without_last_founder(4).await;
         cluster.options.settings.clear();
+        cluster.sets_version = false;
         cluster.start_node(2);
         assert_eq!(cluster.client(2).await.counter("cluster_version_prepared").await, 4);
     });

@@ -47,6 +47,8 @@ pub struct Cluster {
     pub directory: TempDir,
     nodes: Vec<Option<RunningNode>>,
     pub options: Options,
+    /// Whether the nodes set `cluster.version`, without which the ring reorders its owners during a long test.
+    pub sets_version: bool,
 }
 
 impl Cluster {
@@ -67,7 +69,7 @@ impl Cluster {
     pub fn plan(options: Options) -> Self {
         let addresses = ports::free_addresses(options.nodes);
         let nodes = (0..options.nodes).map(|_| None).collect();
-        Self { addresses, directory: tempfile::tempdir().unwrap(), nodes, options }
+        Self { addresses, directory: tempfile::tempdir().unwrap(), nodes, options, sets_version: true }
     }
 
     /// Starts a node that does not run.
@@ -107,6 +109,9 @@ impl Cluster {
             .set("cluster.secret", "a secret for tests only")
             .set("cluster.replicas", self.options.replicas.to_string())
             .set("cluster.members", format!("[{}]", members.join(", ")));
+        if self.sets_version {
+            source = source.set("cluster.version", "5");
+        }
         for (key, value) in &self.options.settings {
             source = source.set(*key, value);
         }
