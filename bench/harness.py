@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -20,9 +20,6 @@ DISK = "/var/tmp"
 
 # New nodes sync with each other for up to three seconds, or longer under load. Until then, puts read before they write.
 SETTLE_SECONDS = 3
-
-Contender = TypeVar("Contender")
-Result = TypeVar("Result")
 
 
 def parser(description: str | None, *, rounds: int, seconds: int | None = None) -> argparse.ArgumentParser:
@@ -80,7 +77,7 @@ def rate(binary: str, *arguments: str) -> float:
     return float(bench(binary, *arguments)["measured"]["operations_per_second"])
 
 
-def in_turns(
+def in_turns[Contender, Result](
     rounds: int, contenders: Sequence[Contender], measure: Callable[[Contender], Result]
 ) -> list[list[Result]]:
     """The results of each contender, one per round. A different one goes first in each round, so that a machine whose

@@ -59,10 +59,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
 
       - name: Check that the tag matches the version
         if: github.ref_type == 'tag'

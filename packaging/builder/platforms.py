@@ -55,7 +55,7 @@ class Platform:
             return [f"manylinux_{GLIBC.replace('.', '_')}_{self.cpu}", f"manylinux2014_{self.cpu}"]
         return [f"macosx_{MACOS.replace('.', '_')}_{'x86_64' if self.cpu == 'x86_64' else 'arm64'}"]
 
-    def runs_on(self, other: "Platform") -> bool:
+    def runs_on(self, other: Platform) -> bool:
         """Whether this platform's server runs on the other. The musl build is static, so it runs on any Linux."""
         return self == other or (self.is_musl and other.is_linux and self.cpu == other.cpu)
 

@@ -12,7 +12,7 @@ import sys
 
 from .project import ROOT, RUST_VERSION
 
-NODE_VERSION = "20.9"
+NODE_VERSION = "26"
 
 
 def lacks_compilers() -> str | None:

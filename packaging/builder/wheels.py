@@ -42,7 +42,7 @@ def client(release: Release, version: str, dist_info: Path) -> None:
     notices = licenses.for_crate("quorate-python", release.platform)
     generated = {path.name: file(path) for path in sorted(dist_info.iterdir()) if path.is_file()}
     amended = metadata(headers.splitlines() + extra, notices, readme)
-    write_wheel(release, f"quorate-{version}", "cp311-abi3", files, generated | amended)
+    write_wheel(release, f"quorate-{version}", "cp314-abi3", files, generated | amended)
 
 
 def server(release: Release, version: str) -> None:

@@ -3,7 +3,6 @@
  * `JSON.stringify` and `JSON.parse`, these functions fail where data would be lost.
  */
 
-import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
 
 import { Decimal, survivesAsNumber } from './decimal.js';
@@ -29,9 +28,6 @@ export const EXACT: JsonOptions = { bigint: true, numbers: 'decimal' };
 /** Every number that would be rounded has 16 digits, or an exponent of three. */
 const MAY_BE_LONG = /[\d.]{16}|[eE][+-]?\d{3}/;
 
-/** The strings and numbers of valid JSON. Strings are matched so that the digits in them are skipped. */
-const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-
 const INTEGER = /^-?\d+$/;
 
 export function stringifyJson(value: unknown): string {
@@ -39,18 +35,12 @@ export function stringifyJson(value: unknown): string {
 }
 
 export function parseJson(json: string, options?: JsonOptions): unknown {
-  const value: unknown = JSON.parse(json);
   if (!MAY_BE_LONG.test(json)) {
-    return value;
+    return JSON.parse(json);
   }
-  // Before Node 22 a reviver does not see a number's digits, so long numbers pass through it as marked strings.
-  const mark = randomUUID();
-  const marked = json.replace(TOKENS, (token) =>
-    token[0] === '"' || isNumber(token, options) ? token : `"${mark}${token}"`,
+  return JSON.parse(json, (_name: string, item: unknown, { source = '' }: { source?: string } = {}): unknown =>
+    typeof item !== 'number' || isNumber(source, options) ? item : longNumber(source, options),
   );
-  const revive = (_name: string, item: unknown): unknown =>
-    typeof item === 'string' && item.startsWith(mark) ? longNumber(item.slice(mark.length), options) : item;
-  return marked === json ? value : JSON.parse(marked, revive);
 }
 
 /** Whether a JSON number is read as a `number`. */

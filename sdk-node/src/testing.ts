@@ -329,7 +329,7 @@ export class LocalCluster {
     if (this.#ended !== undefined) {
       throw this.#ended;
     }
-    const { promise, resolve, reject } = withResolvers<Answer>();
+    const { promise, resolve, reject } = Promise.withResolvers<Answer>();
     const error = new LocalClusterError(`quorate testkit did not answer within ${COMMAND_TIMEOUT_MS / 1000} s`);
     const late = setTimeout(() => reject(error), COMMAND_TIMEOUT_MS);
     this.#waiting.set(number, { resolve, reject });
@@ -368,13 +368,4 @@ export class LocalCluster {
       pipe[change]?.();
     }
   }
-}
-
-/** `Promise.withResolvers`, which Node 20 does not have. */
-function withResolvers<T>(): { promise: Promise<T>; resolve(value: T): void; reject(error: Error): void } {
-  let settle: { resolve(value: T): void; reject(error: Error): void } | undefined;
-  const promise = new Promise<T>((resolve, reject) => {
-    settle = { resolve, reject };
-  });
-  return { promise, resolve: (value) => settle?.resolve(value), reject: (error) => settle?.reject(error) };
 }

@@ -4,7 +4,7 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
-import { cpSync, mkdirSync, mkdtempSync, readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
@@ -54,27 +54,10 @@ it('without an addon for this machine, the error names the machine and what to d
   }
 });
 
-it('projects that resolve modules the old way find all declarations', () => {
-  const project = mkdtempSync(join(tmpdir(), 'quorate-typescript-'));
-  try {
-    mkdirSync(join(project, 'node_modules'));
-    symlinkSync(folder, join(project, 'node_modules', 'quorate'));
-    symlinkSync(join(folder, 'node_modules', '@types'), join(project, 'node_modules', '@types'));
-    const compilerOptions = { strict: true, target: 'es2020', module: 'commonjs', moduleResolution: 'node10', ignoreDeprecations: '6.0', types: ['node'], skipDefaultLibCheck: true, noEmit: true };
-    writeFileSync(join(project, 'tsconfig.json'), JSON.stringify({ compilerOptions }));
-    const imports = ["import { Client } from 'quorate';", "import { LocalCluster } from 'quorate/testing';", 'export const both = [Client, LocalCluster];'];
-    writeFileSync(join(project, 'app.ts'), imports.join('\n'));
-    const ended = spawnSync(process.execPath, [join(folder, 'node_modules', 'typescript', 'bin', 'tsc')], { cwd: project, encoding: 'utf8' });
-    assert.equal(ended.status, 0, ended.stdout);
-  } finally {
-    rmSync(project, { recursive: true, force: true });
-  }
-});
-
 it('the package that npm makes of the whole repository offers the same', () => {
   const read = (path: string): Record<string, unknown> => JSON.parse(readFileSync(path, 'utf8')) as Record<string, unknown>;
   const [own, root] = [read(join(folder, 'package.json')), read(join(folder, '..', 'package.json'))];
-  for (const field of ['name', 'version', 'license', 'engines', 'main', 'types', 'typesVersions', 'exports', 'peerDependencies', 'peerDependenciesMeta']) {
+  for (const field of ['name', 'version', 'license', 'engines', 'main', 'types', 'exports', 'peerDependencies', 'peerDependenciesMeta']) {
     const moved = JSON.stringify(own[field]).replaceAll('"./dist/', '"./sdk-node/dist/');
     assert.equal(JSON.stringify(root[field]), moved, field);
   }

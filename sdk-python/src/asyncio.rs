@@ -28,7 +28,7 @@ use quorate::{
     bridge::{self, Answer, CallOptions, Ended, Outbox, Request},
 };
 
-use crate::{answer::Shape, blocking, bucket::AsyncBucket, error, fork::ProcessBound, log, thread_exit::ExitGuard};
+use crate::{answer::Shape, blocking, bucket::AsyncBucket, error, fork::ProcessBound, log};
 use calls::{Calls, Open, Purpose};
 use poller::Poller;
 pub(crate) use signal::Signal;
@@ -158,7 +158,6 @@ fn watch_by_calls(event_loop: &Bound<'_, PyAny>) -> PyResult<Arc<Mailbox>> {
     let py = event_loop.py();
     let event_loop_reference = PyWeakrefReference::new(event_loop)?.unbind();
     let signal = Arc::new(Signal::calls(move || {
-        let _guard = ExitGuard::new();
         // This fails during interpreter shutdown or after the loop was closed, when no caller is waiting.
         let _ = Python::try_attach(|py| -> PyResult<()> {
             let event_loop = event_loop_reference.bind(py).call0()?;

@@ -23,7 +23,6 @@ use crate::{
     log,
     scanned::{ScanPages, Update},
     session::Session,
-    thread_exit::ExitGuard,
     values,
 };
 
@@ -126,7 +125,6 @@ macro_rules! methods {
                 session: Option<&Bound<'_, Session>>,
                 max_staleness: Optional<'_, '_>,
             ) -> PyResult<Self> {
-                let _guard = ExitGuard::new();
                 let defaults = Defaults {
                     level: level.map(argument::level_by_name).transpose()?,
                     r: argument::replicas(r, "r")?,
@@ -143,7 +141,6 @@ macro_rules! methods {
 
             #[pyo3(signature = (name, expires_at, /))]
             fn group(&self, name: &Bound<'_, PyAny>, expires_at: Optional<'_, '_>) -> PyResult<Self> {
-                let _guard = ExitGuard::new();
                 let expires_at = expires_at.map(|time| argument::time(time, "expires_at")).transpose()?;
                 self.0.group(name.py(), argument::data(name, "group")?, expires_at).map(Self)
             }
@@ -174,7 +171,6 @@ macro_rules! methods {
                 holder: Optional<'_, '_>,
                 auto_renew: bool,
             ) -> PyResult<LockHandle> {
-                let _guard = ExitGuard::new();
                 let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
                 let wait = argument::duration(Some(wait), "wait")?.unwrap_or_default();
                 let holder = holder.map(|holder| argument::data(holder, "holder")).transpose()?;
@@ -195,7 +191,6 @@ macro_rules! methods {
                 n: Optional<'_, '_>,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<Update> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let bucket = ttl.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::ttl);
@@ -218,7 +213,6 @@ macro_rules! methods {
                 n: Optional<'_, '_>,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
-                let _guard = ExitGuard::new();
                 let options = ScanOptions {
                     call: argument::options(level, r, None, n, timeout)?,
                     values,
@@ -239,7 +233,6 @@ macro_rules! methods {
                 segment: Optional<'_, '_>,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
-                let _guard = ExitGuard::new();
                 let (since, segment) = (argument::text_or_empty(since, "since")?, argument::segment(segment)?);
                 let timeout = argument::duration(timeout, "timeout")?;
                 let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
@@ -256,7 +249,6 @@ macro_rules! methods {
                 all_buckets: bool,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
-                let _guard = ExitGuard::new();
                 let prefix = argument::data_or_empty(prefix, "prefix")?;
                 let since = argument::text_or_empty(since, "since")?;
                 let options = WatchOptions { prefix, since, all_buckets, resync, segment: argument::segment(segment)? };

@@ -17,7 +17,6 @@ use crate::{
     bucket::{AsyncBucket, Bucket},
     client_bucket::ClientBucket,
     error, log,
-    thread_exit::ExitGuard,
 };
 
 /// The default client name, which appears in the nodes' logs.
@@ -54,7 +53,6 @@ pub(crate) fn lazy_async(py: Python<'_>, options: &Bound<'_, PyDict>) -> PyResul
 }
 
 fn builder(options: &Bound<'_, PyDict>) -> PyResult<Builder> {
-    let _guard = ExitGuard::new();
     let builder = match options.get_item("endpoints")? {
         Some(endpoints) => Client::builder().endpoints(&argument::endpoints(&endpoints)?),
         None => Builder::from_env(),

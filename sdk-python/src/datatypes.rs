@@ -10,7 +10,7 @@ use quorate::{
     types::{Edit, Kind},
 };
 
-use crate::{argument, error, thread_exit::ExitGuard};
+use crate::{argument, error};
 
 /// Decodes a key's values as a counter, set or map, and returns its type and its content as strings. Returns `None` for
 /// any other value.
@@ -32,7 +32,6 @@ pub(crate) fn kind(py: Python<'_>, name: &str) -> PyResult<Kind> {
 
 /// Converts Python tuples of `(verb, member or field, operand)` into edits.
 pub(crate) fn edits(kind: Kind, edits: &Bound<'_, PyAny>) -> PyResult<Vec<Edit>> {
-    let _guard = ExitGuard::new();
     let what = if kind == Kind::Set { "member" } else { "field" };
     let edit = |edit: PyResult<Bound<'_, PyAny>>| {
         let (verb, name, operand): (String, Bound<'_, PyAny>, Bound<'_, PyAny>) = edit?.extract()?;

@@ -14,8 +14,6 @@ use pyo3::{
 };
 use quorate::Error;
 
-use crate::thread_exit::ExitGuard;
-
 include!("generated/errors.rs");
 
 /// Creates the Python exception object for an error.
@@ -68,7 +66,6 @@ pub(crate) fn unforeseen(py: Python<'_>, message: &str) -> PyErr {
 
 /// Runs `work`, and converts a panic into `InternalError`. Otherwise `except Exception` would not catch it.
 pub(crate) fn guarded<T>(py: Python<'_>, work: impl FnOnce() -> PyResult<T>) -> PyResult<T> {
-    let _guard = ExitGuard::new();
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = format!("a bug in the client: {}; the call may have been applied", text_of(&*panic));
         let (kind, code) = INTERNAL;
@@ -86,7 +83,6 @@ fn built<'py>(
     parts: impl pyo3::IntoPyObject<'py, Target = PyTuple, Output = Bound<'py, PyTuple>, Error = PyErr>,
 ) -> PyResult<Bound<'py, PyAny>> {
     static BUILD: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let _guard = ExitGuard::new();
     let build = BUILD.import(py, "quorate.errors", "_build")?;
     build.call1(parts.into_pyobject(py)?)
 }

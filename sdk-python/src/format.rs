@@ -12,10 +12,7 @@ use pyo3::{
     types::{PyAnyMethods, PyBytes, PyType},
 };
 
-use crate::{
-    argument::{self, Optional},
-    thread_exit::ExitGuard,
-};
+use crate::argument::{self, Optional};
 
 /// The application's functions for a bucket's values. Without a codec, values are bytes.
 #[derive(Default)]
@@ -33,7 +30,6 @@ pub(crate) struct Origin {
 
 impl Format {
     pub(crate) fn new(codec: Optional<'_, '_>, resolver: Optional<'_, '_>) -> PyResult<Self> {
-        let _guard = ExitGuard::new();
         if let Some(codec) = codec
             && (codec.is_instance_of::<PyType>() || !codec.hasattr("encode")? || !codec.hasattr("decode")?)
         {
@@ -63,7 +59,6 @@ impl Format {
     pub(crate) fn encode_over(&self, value: &Bound<'_, PyAny>, stored: &[Bytes]) -> PyResult<Bytes> {
         let (py, result) = (value.py(), self.encode(value, "the merged value")?);
         let Some(codec) = &self.codec else { return Ok(result) };
-        let _guard = ExitGuard::new();
         let reencode = |bytes: &[u8]| {
             self.encode(&codec.bind(py).call_method1(intern!(py, "decode"), (PyBytes::new(py, bytes),))?, "value")
         };
@@ -88,7 +83,6 @@ impl Origin {
         static ERROR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = data.py();
         let Some(codec) = codec else { return Ok(data.clone().into_any()) };
-        let _guard = ExitGuard::new();
         match codec.bind(py).call_method1(intern!(py, "decode"), (data,)) {
             Err(cause) if cause.is_instance_of::<PyException>(py) => {
                 let group = self.group.as_ref().map(|group| PyBytes::new(py, group));
@@ -105,7 +99,6 @@ pub(crate) fn encode(codec: Option<&Py<PyAny>>, value: &Bound<'_, PyAny>, what: 
     match codec {
         None => argument::data(value, what),
         Some(codec) => {
-            let _guard = ExitGuard::new();
             argument::data(&codec.bind(py).call_method1(intern!(py, "encode"), (value,))?, "the codec's result")
         }
     }

@@ -18,7 +18,6 @@ use crate::{
     context::Context,
     error,
     format::{self, Format, Origin},
-    thread_exit::ExitGuard,
     values::{self, Names},
 };
 
@@ -138,7 +137,6 @@ impl Found {
 
     /// Decodes the value with a codec of `quorate.codecs` in place of the bucket's.
     fn decoded_as<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
-        let _guard = ExitGuard::new();
         let data = match self.others.is_empty() {
             true => self.last.object.bind(py).clone(),
             false => PyBytes::new(py, &format::encode(self.codec.as_ref(), self.value(py)?.bind(py), "value")?),
@@ -159,7 +157,6 @@ impl Found {
         if let Some(value) = self.resolved.get(py) {
             return Ok(value.clone_ref(py));
         }
-        let _guard = ExitGuard::new();
         let value = match self.others.is_empty() {
             true => self.origin.decode(self.codec.as_ref(), self.last.object.bind(py))?,
             false => self.resolve(py)?,
@@ -185,7 +182,6 @@ impl Found {
     #[getter]
     pub(crate) fn content<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         static CONTENT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        let _guard = ExitGuard::new();
         CONTENT.import(py, "quorate._contents", "content")?.call1((PyList::new(py, self.objects(py))?,))
     }
 

@@ -24,7 +24,6 @@ mod lock;
 mod log;
 mod scanned;
 mod session;
-mod thread_exit;
 mod updated;
 mod values;
 
@@ -56,7 +55,6 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        let _guard = crate::thread_exit::ExitGuard::new();
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;
         #[cfg(unix)]
         crate::fork::count_native_forks();

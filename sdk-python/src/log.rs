@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pyo3::{Py, PyAny, PyResult, Python, exceptions::PyKeyboardInterrupt, sync::PyOnceLock, types::PyAnyMethods};
 use quorate::bridge::log::{self, Level, Record};
 
-use crate::thread_exit::ExitGuard;
-
 /// Whether there are records to forward.
 static WAITING: AtomicBool = AtomicBool::new(false);
 
@@ -21,7 +19,6 @@ const TRACE: u8 = 5;
 /// Starts recording at the current level of the logger `quorate` and above.
 pub(crate) fn install(py: Python<'_>) -> PyResult<()> {
     static LEVEL: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let _guard = ExitGuard::new();
     let level = match LEVEL.import(py, "quorate._logging", "level")?.call0()?.extract::<u32>()? {
         0..=9 => Level::TRACE,
         10..=19 => Level::DEBUG,
@@ -54,7 +51,6 @@ pub(crate) fn pass_on(py: Python<'_>) {
 
 fn emit(py: Python<'_>, number: u8, target: &str, message: &str, at: Option<f64>) {
     static EMIT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let _guard = ExitGuard::new();
     let emit = EMIT.import(py, "quorate._logging", "emit");
     let Err(raised) = emit.and_then(|emit| emit.call1((number, target, message, at))) else { return };
     if raised.is_instance_of::<PyKeyboardInterrupt>(py) {

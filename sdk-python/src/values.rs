@@ -9,8 +9,6 @@ use pyo3::{
 };
 use quorate::{Explanation, Layout, MemberState, NodeIndex, NodeStats, Receipt, Sibling, Stats};
 
-use crate::thread_exit::ExitGuard;
-
 /// The length of a 128-bit hash or ID in hexadecimal digits.
 const HEXADECIMAL_DIGITS: usize = 32;
 
@@ -124,6 +122,5 @@ where
     Parts: IntoPyObject<'py, Target = PyTuple, Output = Bound<'py, PyTuple>>,
     PyErr: From<Parts::Error>,
 {
-    let _guard = ExitGuard::new();
     class.import(py, "quorate.values", name)?.call1(parts.into_pyobject(py)?)
 }

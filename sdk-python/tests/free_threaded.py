@@ -49,9 +49,8 @@ async def in_tasks(endpoints: str) -> None:
 
 
 def has_interpreter_lock() -> bool:
-    """Whether threads take turns: always before 3.13, and again once a module is imported that needs it."""
-    enabled = getattr(sys, "_is_gil_enabled", None)
-    return enabled is None or bool(enabled())
+    """Whether threads take turns, as they do again once a module is imported that needs it."""
+    return sys._is_gil_enabled()
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Generic, Literal, NewType, TypeVar, assert_type, get_args
+from typing import Any, Literal, NewType, assert_type, get_args
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -21,7 +21,6 @@ import quorate
 from quorate import Bucket, Client, Context, DecodeError, Found, codecs
 
 Sku = NewType("Sku", str)
-T = TypeVar("T")
 
 
 class Size(enum.Enum):
@@ -63,7 +62,7 @@ class Gift(Product):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     item: T
     more: list[T] | None = None
 

@@ -13,9 +13,8 @@ use dynamo::{
 };
 use quick_cache::{Weighter, unsync::Cache};
 
-/// The cache's capacity in bytes, and the number of entries that it is initially sized for.
+/// The cache's capacity in bytes.
 const BYTES_MAX: u64 = 32 << 20;
-const KEYS_EXPECTED: usize = 1_000;
 
 /// The memory overhead of one cache entry, in bytes.
 const READ_BYTES: usize = 200;
@@ -39,7 +38,7 @@ struct ByBytes;
 
 impl RecentReads {
     pub(crate) fn new() -> Self {
-        Self { reads: Mutex::new(Cache::with_weighter(KEYS_EXPECTED, BYTES_MAX, ByBytes)), writes: Mutex::default() }
+        Self { reads: Mutex::new(Cache::with_weighter(BYTES_MAX, ByBytes)), writes: Mutex::default() }
     }
 
     pub(crate) fn find(&self, key: &StoreKey, limit: Duration) -> Option<Reply> {

@@ -27,8 +27,6 @@ def fetch_tests(package: str) -> Path:
             (download,) = Path(scratch).iterdir()
             with tarfile.open(download) as archive:
                 members = [member for member in archive if Path(member.name).parts[1:2] == ("tests",)]
-                # Python 3.11.0 to 3.11.3 have no filters.
-                archive.extraction_filter = getattr(tarfile, "data_filter", None)
                 archive.extractall(scratch, members)
             (extracted,) = Path(scratch).glob("*/tests")
             extracted.rename(tests)

@@ -88,5 +88,5 @@ def test_tsc_accepts_the_cookbook(tmp_path):
     modules.mkdir()
     (modules / "quorate").symlink_to(Path(package).resolve())
     (modules / "@types").symlink_to(tools / "@types")
-    options = ["--strict", "--noEmit", "--skipLibCheck", "--module", "node20", "--types", "node"]
+    options = ["--strict", "--noEmit", "--skipLibCheck", "--module", "nodenext", "--types", "node"]
     subprocess.run(["node", tools / "typescript/bin/tsc", *options, *tmp_path.glob("*.mts")], cwd=tmp_path, check=True)

@@ -12,7 +12,7 @@ VERSIONS = {
     "cargo": "cargo 1.100.0",
     "rustc": "rustc 1.100.0 host: x86_64-unknown-linux-gnu",
     "cc": "cc 12.2.0",
-    "node": "v20.9.0",
+    "node": "v26.0.0",
     "npm": "10.1.0",
 }
 SCRIPTS = pytest.mark.parametrize("script", ["tests/run", "packaging/build --dev"])
@@ -46,9 +46,9 @@ def test_nothing_starts_without_the_compilers(tmp_path, script, versions, messag
 
 
 @SCRIPTS
-@pytest.mark.parametrize("node", [None, "v18.19.0", "v20.8.1"])
+@pytest.mark.parametrize("node", [None, "v18.19.0", "v25.9.0"])
 def test_an_old_node_is_reported_before_the_build(tmp_path, script, node):
-    assert "Node 20.9 or later is required" in run_with_tools(tmp_path, script, node=node).stderr.splitlines()[0]
+    assert "Node 26 or later is required" in run_with_tools(tmp_path, script, node=node).stderr.splitlines()[0]
 
 
 @pytest.mark.parametrize("option", ["--out=dist", "--for-registry", "--target=x86_64-apple-darwin", "deb"])

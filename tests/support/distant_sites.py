@@ -7,7 +7,6 @@ Needs Linux, root and iproute2.
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import os
 import select
@@ -33,7 +32,6 @@ MTU = 16_000
 QUEUE_PACKETS = 10_000
 
 DEVICE = "wan"
-CLONE_NEWNET = 0x4000_0000
 TUNSETIFF = 0x4004_54CA
 IFF_TUN_NO_PI = 0x1001
 OWN_NAMESPACE = "/proc/thread-self/ns/net"
@@ -79,7 +77,7 @@ class Sites:
     def inside(self, site: str) -> Iterator[None]:
         """Moves this thread to a site. Sockets, threads and processes that it creates meanwhile stay there."""
         with _restoring_namespace():
-            _libc("setns", self._namespaces[site], CLONE_NEWNET)
+            os.setns(self._namespaces[site], os.CLONE_NEWNET)
             yield
 
     def cut(self, *sites: str) -> None:
@@ -94,7 +92,7 @@ class Sites:
 
     def _add_namespace(self, site: str, stack: ExitStack) -> None:
         with _restoring_namespace():
-            _libc("unshare", CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
             self._namespaces[site] = os.open(OWN_NAMESPACE, os.O_RDONLY)
             stack.callback(os.close, self._namespaces[site])
 
@@ -200,17 +198,11 @@ class SiteCluster(Cluster):
 def _restoring_namespace() -> Iterator[None]:
     with open(OWN_NAMESPACE, "rb") as original:
         # Fails now if there would be no way back.
-        _libc("setns", original.fileno(), CLONE_NEWNET)
+        os.setns(original.fileno(), os.CLONE_NEWNET)
         try:
             yield
         finally:
-            _libc("setns", original.fileno(), CLONE_NEWNET)
-
-
-def _libc(function: str, *arguments: int) -> None:
-    """`os.setns` and `os.unshare` need Python 3.12."""
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
-        raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
+            os.setns(original.fileno(), os.CLONE_NEWNET)
 
 
 def _relay(delay_seconds: float, devices: Sequence[int]) -> None:

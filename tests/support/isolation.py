@@ -5,17 +5,14 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import ParamSpec
 
 import pytest
-
-Arguments = ParamSpec("Arguments")
 
 INSIDE = "_QUORATE_ISOLATED"
 UNSHARE = ["unshare", "-rmn", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 
 
-def isolated(test: Callable[Arguments, None]) -> Callable[Arguments, None]:
+def isolated[**Arguments](test: Callable[Arguments, None]) -> Callable[Arguments, None]:
     """Starts pytest again in the namespaces, for this test alone. Its fixtures run both outside and inside."""
 
     @functools.wraps(test)

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from cluster import WAIT_SECONDS, Cluster, Node, binary
 from distant_sites import DEVICE, SiteCluster, Sites
@@ -20,8 +20,6 @@ from distant_sites import DEVICE, SiteCluster, Sites
 import quorate
 
 EXIT_INCOMPLETE, EXIT_UNAVAILABLE, EXIT_REFUSED = 5, 6, 8
-
-T = TypeVar("T")
 
 
 class Regions(ExitStack):
@@ -147,7 +145,7 @@ class Region:
         return stack
 
 
-def wait_for(read: Callable[[], T], is_expected: Callable[[T], object] = bool) -> T:
+def wait_for[T](read: Callable[[], T], is_expected: Callable[[T], object] = bool) -> T:
     deadline = time.monotonic() + WAIT_SECONDS
     while not is_expected(found := read()):
         assert time.monotonic() < deadline, f"timed out at {found!r:.3000}"

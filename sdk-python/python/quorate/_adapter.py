@@ -12,14 +12,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, Literal, NamedTuple, TypeAlias, TypedDict, cast
+from typing import Any, Literal, NamedTuple, TypedDict, cast
 
 from quorate import AsyncClient, Bucket, Client, ConflictError, Context, Found, QuorateError, connect, from_env
 from quorate._types import ConflictRule, WhenFull
 
-SessionRule: TypeAlias = Literal["strong"] | Literal["siblings"]
+type SessionRule = Literal["strong"] | Literal["siblings"]
 Fields = dict[str, Any]
-Decode: TypeAlias = Callable[[bytes], Any]
+type Decode = Callable[[bytes], Any]
 
 MISS: Any = object()
 """The result of reading an absent or undecodable value. A cache can hold `None`."""

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-import sys
 from collections.abc import Coroutine, Iterable
 from os import PathLike
-from typing import Any, Literal, TypeAlias, TypedDict, Unpack, overload
+from typing import Any, Literal, TypedDict, Unpack, overload
 
 from quorate import _native
 from quorate._async.client import AsyncClient
@@ -18,7 +16,7 @@ __all__ = ["ConnectOptions", "connect", "connect_async", "from_env", "from_env_a
 
 _ENDPOINT = "127.0.0.1:7601"
 
-_Connecting: TypeAlias = Coroutine[Any, Any, AsyncClient]
+type _Connecting = Coroutine[Any, Any, AsyncClient]
 
 
 class ConnectOptions(TypedDict, total=False):
@@ -151,7 +149,4 @@ async def _connected(options: dict[str, object]) -> AsyncClient:
 
 # So that `unittest.mock.patch` and dependency injectors know to await these.
 for _function in (connect_async, from_env_async):
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(_function)
-    else:
-        vars(_function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    inspect.markcoroutinefunction(_function)

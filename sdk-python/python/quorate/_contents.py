@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeAlias, cast
+from typing import Any, Literal, cast
 
 from quorate import _json, _native
 from quorate._native import Found, Scanned
@@ -35,7 +35,7 @@ class _OtherEvent(FeedEvent[T]):
 
 
 # Type checkers narrow only unions. At run time, every event is a plain `FeedEvent`.
-TaggedFeedEvent: TypeAlias = _PutEvent[T] | _OtherEvent[T]
+type TaggedFeedEvent[T = bytes] = _PutEvent[T] | _OtherEvent[T]
 
 
 def members(texts: Sequence[bytes]) -> frozenset[str]:

@@ -11,11 +11,11 @@ import re
 import secrets
 from collections.abc import Callable, Iterator
 from decimal import Decimal
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 __all__ = ["Numbers", "check_not_rounded", "dumps", "dumps_exactly", "loads_exactly", "reader"]
 
-Numbers: TypeAlias = Literal["decimal"] | Literal["float"]
+type Numbers = Literal["decimal"] | Literal["float"]
 """How to read the numbers that have a fraction or an exponent."""
 
 # Every number that a float rounds has 16 digits, or an exponent of three.

@@ -5,24 +5,19 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar
+
+T = TypeVar("T", default=bytes)
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
     from quorate._native import Context, Session
 
-    T = TypeVar("T", default=bytes)
     Data: TypeAlias = str | bytes | bytearray | memoryview
     Pair: TypeAlias = tuple[Data, Data] | tuple[Data, Data, Context | None]
     # Mappings are invariant in their keys: one with `str` keys is not one with `str | bytes` keys.
     Entries: TypeAlias = Mapping[str, Data] | Mapping[bytes, Data] | Iterable[Pair]
     EntriesOf: TypeAlias = Mapping[str, T] | Mapping[bytes, T] | Iterable[tuple[Data, T] | tuple[Data, T, Context | None]]
 else:
-    from typing import TypeVar
-
-    # Before Python 3.13, only type checkers know defaults.
-    T = TypeVar("T")
     Data = str | bytes | bytearray | memoryview
     Pair = tuple[Data, Data] | tuple[Data, Data, None]
     Entries = Mapping | Iterable

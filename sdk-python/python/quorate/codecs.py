@@ -10,29 +10,27 @@ import dataclasses
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from typing import Any, Generic, Literal, Protocol, TypeVar, get_origin
+from typing import Any, Literal, Protocol, get_origin
 
 from quorate import _dataclasses, _json, _round_trip
 from quorate._types import Data
 
 __all__ = ["Codec", "json", "model", "text"]
 
-_T = TypeVar("_T")
 
-
-class Codec(Protocol[_T]):
+class Codec[T](Protocol):
     """Any object with these two methods is a codec."""
 
-    def encode(self, value: _T, /) -> Data:
+    def encode(self, value: T, /) -> Data:
         """Returns what to store. Equal values should give equal results."""
         ...
 
-    def decode(self, data: bytes, /) -> _T:
+    def decode(self, data: bytes, /) -> T:
         """Restores a value. The client reports any exception as `DecodeError`."""
         ...
 
 
-def model(kind: type[_T], *, numbers: Literal["float"] | None = None) -> Codec[_T]:
+def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec[T]:
     """Returns a codec that stores instances of a dataclass, a pydantic model or a msgspec struct as JSON.
 
     Fields are checked against their annotations when they are read. Those of a dataclass may be JSON types, other
@@ -53,7 +51,7 @@ def model(kind: type[_T], *, numbers: Literal["float"] | None = None) -> Codec[_
     if numbers not in (None, "float"):
         raise ValueError(f"numbers: expected 'float', not {numbers!r}; Decimal fields are exact")
     plain: Callable[[Any], object]
-    decode: Callable[[bytes], _T]
+    decode: Callable[[bytes], T]
     origin: Any = get_origin(kind) or kind
     if hasattr(origin, "__pydantic_validator__"):
         adapter = import_module("pydantic").TypeAdapter(kind)
@@ -66,14 +64,15 @@ def model(kind: type[_T], *, numbers: Literal["float"] | None = None) -> Codec[_
     elif _is_dataclass(origin):
         plain = _dataclasses.dump
 
-        def load(data: bytes) -> Any:
-            return _dataclasses.load(kind, _json.loads_exactly(data), kind.__name__)
+        def load(data: bytes) -> T:
+            value: T = _dataclasses.load(kind, _json.loads_exactly(data), kind.__name__)
+            return value
 
         decode = load
     else:
         raise TypeError(f"expected a dataclass, a pydantic model or a msgspec struct, not {kind!r}")
 
-    def encode(value: _T) -> str:
+    def encode(value: T) -> str:
         if not isinstance(value, origin):
             raise TypeError(f"value: expected {kind.__name__}, not {type(value).__name__}")
         encoded = _json.dumps(plain(value))
@@ -84,7 +83,7 @@ def model(kind: type[_T], *, numbers: Literal["float"] | None = None) -> Codec[_
             raise TypeError(f"value: it could not be read back, so nothing was sent: {cause}") from cause
         return encoded
 
-    def decode_exactly(data: bytes) -> _T:
+    def decode_exactly(data: bytes) -> T:
         value = decode(data)
         _json.check_not_rounded(data, partial(plain, value))
         return value
@@ -92,14 +91,14 @@ def model(kind: type[_T], *, numbers: Literal["float"] | None = None) -> Codec[_
     return _Functions(encode, decode if numbers == "float" else decode_exactly)
 
 
-class _Functions(Generic[_T]):
-    def __init__(self, encode: Callable[[_T], Data], decode: Callable[[bytes], _T]) -> None:
+class _Functions[T]:
+    def __init__(self, encode: Callable[[T], Data], decode: Callable[[bytes], T]) -> None:
         self._encode, self._decode = encode, decode
 
-    def encode(self, value: _T, /) -> Data:
+    def encode(self, value: T, /) -> Data:
         return self._encode(value)
 
-    def decode(self, data: bytes, /) -> _T:
+    def decode(self, data: bytes, /) -> T:
         return self._decode(data)
 
 

@@ -15,7 +15,7 @@ use pyo3::{Bound, PyAny, PyResult, intern, pyclass, pymethods, types::PyAnyMetho
 use quorate::bridge::Lease;
 
 use super::{Mailbox, running};
-use crate::{error, fork::ProcessBound, log, thread_exit::ExitGuard};
+use crate::{error, fork::ProcessBound, log};
 
 /// How long a loop polls: a few times the latency of a nearby node.
 const POLL_DURATION: Duration = Duration::from_micros(200);
@@ -103,7 +103,6 @@ impl Poller {
 #[pymethods]
 impl Poller {
     fn __call__(this: &Bound<'_, Self>) -> PyResult<()> {
-        let _guard = ExitGuard::new();
         let (py, poller) = (this.py(), this.get());
         let (has_lease, seen) = error::guarded(py, || Ok((poller.poll(), poller.mailbox.drain(py))))?;
         let calls = poller.mailbox.calls().count();

@@ -17,7 +17,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let renew = argument::duration(renew, "renew")?;
@@ -35,7 +34,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let request = get(key.clone(), None);
@@ -52,7 +50,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let request = Request::Exists { key };
@@ -73,7 +70,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let value = this.get().0.format().encode(value, "value")?;
@@ -93,7 +89,6 @@ macro_rules! with_calls {
                 ttl: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let value = this.get().0.format().encode(value, "value")?;
@@ -114,7 +109,6 @@ macro_rules! with_calls {
                 idempotency_key: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let by = argument::integer(by, "by")?;
@@ -134,7 +128,6 @@ macro_rules! with_calls {
                 key: &Bound<'py, PyAny>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
                 let key = argument::data(key, "key")?;
@@ -150,7 +143,6 @@ macro_rules! with_calls {
                 ttl: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let ttl = argument::duration(ttl, "ttl")?;
@@ -169,7 +161,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let context = argument::context(context)?;
@@ -188,7 +179,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let keys = argument::keys(keys)?;
                 let request = Request::GetMany { keys: keys.clone() };
@@ -207,7 +197,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let request = Request::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
@@ -225,7 +214,6 @@ macro_rules! with_calls {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let keys = argument::delete_entries(keys)?;
                 let request = Request::DeleteMany { entries: keys };
@@ -247,7 +235,6 @@ macro_rules! with_calls {
                 r: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, None, timeout)?;
                 let prefix = argument::data_or_empty(prefix, "prefix")?;
                 let start = argument::data_or_empty(start, "start")?;
@@ -275,7 +262,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let kind = datatypes::kind(this.py(), kind)?;
@@ -295,7 +281,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let kind = datatypes::kind(this.py(), kind)?;
@@ -312,7 +297,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let key = argument::data(key, "key")?;
                 let count = argument::size(count, "count")?;
@@ -327,7 +311,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let request = Request::Group(GroupCall::Count);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -341,7 +324,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let keep_last = argument::size(keep_last, "keep_last")?;
                 let request = Request::Group(GroupCall::Trim(keep_last as u64));
@@ -355,7 +337,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let request = Request::Group(GroupCall::Clear);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -368,7 +349,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let request = Request::Group(GroupCall::ClearMembers);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -384,7 +364,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let member = member.to_owned();
                 let score = argument::integer(score, "score")?;
@@ -403,7 +382,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let member = member.to_owned();
                 let score = argument::integer(score, "score")?;
@@ -420,7 +398,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let member = member.to_owned();
                 let request = Request::RemoveMember(member);
@@ -436,7 +413,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let member = member.to_owned();
                 let count = argument::size(count, "count")?;
@@ -452,7 +428,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let member = member.to_owned();
                 let request = Request::Group(GroupCall::Score(member));
@@ -467,7 +442,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let member = member.to_owned();
                 let request = Request::Group(GroupCall::Rank(member));
@@ -481,7 +455,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let request = Request::Group(GroupCall::MemberCount);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -496,7 +469,6 @@ macro_rules! with_calls {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let limit = argument::size(limit, "limit")?;
                 let after = argument::text_or_empty(after, "after")?;
@@ -516,7 +488,6 @@ macro_rules! with_calls {
                 feed: Optional<'_, 'py>,
                 protection: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let conflict_rule = conflict_rule.map(argument::conflict_rule).transpose()?;
                 let level = level.map(argument::level_by_name).transpose()?.and_then(|asked| asked.level);
@@ -539,7 +510,6 @@ macro_rules! with_calls {
                 max_bytes: Optional<'_, 'py>,
                 when_full: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let rule = rule.to_owned();
                 let format = format.map(|word| argument::text(word, "format")).transpose()?;
@@ -557,7 +527,6 @@ macro_rules! with_calls {
                 format: &str,
                 prefix: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let format = format.to_owned();
                 let prefix = argument::data_or_empty(prefix, "prefix")?;
@@ -571,7 +540,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 key: &Bound<'py, PyAny>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let key = argument::data(key, "key")?;
                 let request = Request::Adapter(AdapterCall::Discard(key));
@@ -584,7 +552,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 update: &Update,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = Request::UpdateRead(Arc::clone(update.0.here()?));
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Decoded(update.1.clone())))
@@ -597,7 +564,6 @@ macro_rules! with_calls {
                 update: &Update,
                 value: &Bound<'py, PyAny>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = {
                     let merged = crate::updated::merged(this.get().0.format(), value, &update.0.here()?.values_read())?;
@@ -612,7 +578,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 pages: &ScanPages,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = Request::ScanPage(Arc::clone(pages.0.here()?));
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -624,7 +589,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 lock: &LockHandle,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = lock.request(LockCall::Acquire)?;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -636,7 +600,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 lock: &LockHandle,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = lock.request(LockCall::Renew)?;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -648,7 +611,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 lock: &LockHandle,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = lock.request(LockCall::Release)?;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -660,7 +622,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 lock: &LockHandle,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = lock.request(LockCall::WaitLost)?;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -672,7 +633,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let request = Request::Bucket(BucketCall::List);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -684,7 +644,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let request = Request::Bucket(BucketCall::Empty);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -696,7 +655,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let request = Request::Bucket(BucketCall::Drop);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -708,7 +666,6 @@ macro_rules! with_calls {
                 this: &Bound<'py, Self>,
                 key: &Bound<'py, PyAny>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let key = argument::data(key, "key")?;
                 let request = Request::Explain { key };
@@ -719,7 +676,6 @@ macro_rules! with_calls {
             fn stats<'py>(
                 this: &Bound<'py, Self>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = Request::Stats;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -729,7 +685,6 @@ macro_rules! with_calls {
             fn ping<'py>(
                 this: &Bound<'py, Self>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = Request::Ping;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -739,7 +694,6 @@ macro_rules! with_calls {
             fn close<'py>(
                 this: &Bound<'py, Self>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, None)?;
                 let request = Request::Close;
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))

@@ -1,6 +1,6 @@
 module quorate.test/client
 
-go 1.23
+go 1.27
 
 require capnproto.org/go/capnp/v3 v3.1.0-alpha.2
 

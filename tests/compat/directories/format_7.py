@@ -236,7 +236,7 @@ def includes(found: Any, expected: Any) -> bool:
     if isinstance(expected, dict):
         return all(name in found and includes(found[name], value) for name, value in expected.items())
     if isinstance(expected, list):
-        return len(found) == len(expected) and all(map(includes, found, expected))
+        return len(found) == len(expected) and all(map(includes, found, expected, strict=True))
     return bool(found == expected)
 
 

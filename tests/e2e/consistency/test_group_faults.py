@@ -46,7 +46,7 @@ class Disk:
         try:
             subprocess.run(["mkfs.ext4", "-q", "-F", self.image, "512M"], check=True)
             subprocess.run(["mount", "-o", "loop", self.image, self.path], check=True)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             pytest.skip("a loop-mounted ext4 needs root, loop devices, mkfs.ext4 and mount")
         return self
 

@@ -162,7 +162,7 @@ describe('the reports of the console', { timeout: 600_000 }, () => {
       .first();
     await open('repairs');
     // Syncs fail only if their peer dies while they run. A node that is known to be down is not asked.
-    for (let hasFailed = false; !hasFailed; ) {
+    for (let hasFailed = false; !hasFailed;) {
       await api('repair', { method: 'POST', body: '{"exchange":true}' });
       await cluster.kill('n3');
       hasFailed = await failures();

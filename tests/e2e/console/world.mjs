@@ -16,8 +16,7 @@ const run = promisify(execFile);
 const START_MS = 120_000;
 
 /**
- * Prints a reserved port for each line that it reads, and holds the ports until its input closes. Node 20 can't reserve them itself: it
- * pads abstract socket names with zero bytes, so they would differ from those of `tests/support/src/ports.rs`.
+ * Prints a reserved port for each line that it reads, and holds the ports until its input closes.
  */
 const RESERVE_PORTS = 'import sys, cluster\nfor _ in sys.stdin: print(cluster.free_port(), flush=True)';
 const SUPPORT = fileURLToPath(new URL('../../support', import.meta.url));

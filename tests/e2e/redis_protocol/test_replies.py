@@ -131,7 +131,7 @@ def replies(connection, batch):
 
 def same(one, other):
     if isinstance(one, list) and isinstance(other, list):
-        return len(one) == len(other) and all(map(same, one, other))
+        return len(one) == len(other) and all(map(same, one, other, strict=True))
     return getattr(one, "expected", one) == other
 
 

@@ -74,7 +74,7 @@ class Application:
         self._pending: dict[int, Future] = {}
         threading.Thread(target=self._receive, daemon=True).start()
 
-    def __enter__(self) -> "Application":
+    def __enter__(self) -> Application:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -90,7 +90,7 @@ def junit_results(job: Job, report: Path) -> list[Result] | None:
     """The test cases of a report, or None if the report is missing or incomplete."""
     try:
         cases = ElementTree.parse(report).iter("testcase")
-    except (OSError, ElementTree.ParseError):
+    except OSError, ElementTree.ParseError:
         return None
     found = []
     for case in cases:

@@ -50,7 +50,7 @@ class Pool:
 
     def run(
         self, jobs: Sequence[Job], on_poll: Callable[[Sequence[Running], int], None] = lambda _running, _waiting: None
-    ) -> Generator[Finished, None, None]:
+    ) -> Generator[Finished]:
         """Starts the jobs of each lane in their order, and yields them as they finish. `on_poll` gets the running jobs
         and the number of waiting ones."""
         waiting = {lane: [job for job in reversed(jobs) if job.lane is lane] for lane in Lane}

@@ -99,7 +99,7 @@ def commit() -> str:
     describe = ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     try:
         return subprocess.check_output(describe, cwd=ROOT, text=True, stderr=subprocess.DEVNULL).strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "unknown"
 
 
@@ -111,7 +111,7 @@ def load(file: Path) -> dict[str, dict[str, object]]:
     """The records of earlier runs; none if the file is missing or damaged."""
     try:
         records = json.loads(file.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return records if isinstance(records, dict) else {}
 

@@ -23,7 +23,7 @@ class Part:
     count: int = 1
 
     @classmethod
-    def parse(cls, text: str) -> "Part":
+    def parse(cls, text: str) -> Part:
         found = re.fullmatch(r"\s*(\d+)\s*/\s*(\d+)\s*", text)
         if not found or not 1 <= int(found[1]) <= int(found[2]):
             raise argparse.ArgumentTypeError(f"{text!r} is not a part; use 1/4 to 4/4, for example")

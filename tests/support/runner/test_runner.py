@@ -37,7 +37,7 @@ def outcomes(finished):
 def is_running(pid):
     try:
         return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
@@ -246,7 +246,7 @@ def test_a_toolchain_that_is_too_old_counts_as_missing(monkeypatch, tmp_path, ve
     (tmp_path / "go").write_text(f"#!/bin/sh\necho go version go{version} linux/amd64\n")
     (tmp_path / "go").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(tools.InstallError, match="Node 20") as raised:
+    with pytest.raises(tools.InstallError, match="Node 26") as raised:
         tools.require_toolchains()
     assert ("https://go.dev" not in str(raised.value)) == is_enough
 

@@ -125,7 +125,7 @@ def lacks_curl() -> str | None:
 
 
 def lacks_go() -> str | None:
-    return lacks("Go", "1.23", "install it from https://go.dev/doc/install", "go", "version")
+    return lacks("Go", "1.27", "install it from https://go.dev/doc/install", "go", "version")
 
 
 def lacks_clippy() -> str | None:

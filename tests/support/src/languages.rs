@@ -15,8 +15,8 @@ const GO_MINOR_MIN: u32 = 23;
 /// Returns a Python interpreter that has the client package: `QUORATE_PYTHON`, or the one that
 /// `tests/support/build-python` builds. `what` names the test for the skip message.
 pub fn python(what: &str) -> Option<PathBuf> {
-    if !succeeds("python3", &["-c", "import ensurepip, sys, venv; assert sys.version_info >= (3, 11)"]) {
-        skip(&format!("{what}: no Python >= 3.11 with venv on this machine"));
+    if !succeeds("python3", &["-c", "import ensurepip, sys, venv; assert sys.version_info >= (3, 14)"]) {
+        skip(&format!("{what}: no Python >= 3.14 with venv on this machine"));
         return None;
     }
     Some(std::env::var_os("QUORATE_PYTHON").map_or_else(|| built("tests/support/build-python"), PathBuf::from))
@@ -25,10 +25,9 @@ pub fn python(what: &str) -> Option<PathBuf> {
 /// Returns the folder of the built Node package: `QUORATE_NODE_PACKAGE`, or the one that `tests/support/build-node`
 /// builds. `what` names the test for the skip message.
 pub fn node_package(what: &str) -> Option<PathBuf> {
-    let is_recent =
-        "const [major, minor] = process.versions.node.split('.'); assert(major > 20 || major == 20 && minor >= 9)";
+    let is_recent = "assert(parseInt(process.versions.node) >= 26)";
     if !succeeds("node", &["-e", is_recent]) || !succeeds("npm", &["--version"]) {
-        skip(&format!("{what}: no Node >= 20.9 with npm on this machine"));
+        skip(&format!("{what}: no Node >= 26 with npm on this machine"));
         return None;
     }
     Some(std::env::var_os("QUORATE_NODE_PACKAGE").map_or_else(|| built("tests/support/build-node"), PathBuf::from))

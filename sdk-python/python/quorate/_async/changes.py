@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from types import TracebackType
-from typing import Generic, Self
+from typing import Self
 
 from quorate import _contents, _native
 from quorate._async.handle import AsyncHandle
@@ -15,7 +15,7 @@ from quorate._types import (
 from quorate.values import Change
 
 
-class _AsyncChanges(AsyncHandle, Generic[T]):
+class _AsyncChanges[T = bytes](AsyncHandle):
     """The methods that watches and feeds share."""
 
     __slots__ = ("_changes", "_has_begun", "_is_closed", "_pages", "_token")

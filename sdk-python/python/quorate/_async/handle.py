@@ -22,6 +22,6 @@ class AsyncHandle:
         """Awaits a call. If the task is cancelled, so is the operation."""
         try:
             return await call
-        except (CancelledError, GeneratorExit):
+        except CancelledError, GeneratorExit:
             self._calls.withdraw(call)
             raise

@@ -6,7 +6,7 @@ from asyncio import CancelledError, timeout
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 from inspect import isawaitable
-from typing import Any, Generic, Literal, TypeVar, Unpack, overload
+from typing import Any, Literal, TypeVar, Unpack, overload
 
 from quorate._async.changes import AsyncWatch
 from quorate._async.datatypes import AsyncCounter, AsyncMap, AsyncSet
@@ -31,7 +31,7 @@ from quorate.values import Explanation
 _V = TypeVar("_V")
 
 
-class AsyncKeyspace(AsyncHandle, Generic[T]):
+class AsyncKeyspace[T = bytes](AsyncHandle):
     """The methods that buckets and groups share."""
 
     __slots__ = ()
@@ -61,7 +61,7 @@ class AsyncKeyspace(AsyncHandle, Generic[T]):
         call = self._calls.get(key, renew, level, r, n, timeout)
         try:
             return await call
-        except (CancelledError, GeneratorExit):
+        except CancelledError, GeneratorExit:
             self._calls.withdraw(call)
             raise
 
@@ -116,7 +116,7 @@ class AsyncKeyspace(AsyncHandle, Generic[T]):
         call = self._calls.lookup(key, level, r, n, timeout)
         try:
             return await call
-        except (CancelledError, GeneratorExit):
+        except CancelledError, GeneratorExit:
             self._calls.withdraw(call)
             raise
 
@@ -137,7 +137,7 @@ class AsyncKeyspace(AsyncHandle, Generic[T]):
         call = self._calls.exists(key, level, r, n, timeout)
         try:
             return await call
-        except (CancelledError, GeneratorExit):
+        except CancelledError, GeneratorExit:
             self._calls.withdraw(call)
             raise
 
@@ -190,7 +190,7 @@ class AsyncKeyspace(AsyncHandle, Generic[T]):
         call = self._calls.put(key, value, context, ttl, expires_at, level, w, n, timeout)
         try:
             return await call
-        except (CancelledError, GeneratorExit):
+        except CancelledError, GeneratorExit:
             self._calls.withdraw(call)
             raise
 
@@ -242,7 +242,7 @@ class AsyncKeyspace(AsyncHandle, Generic[T]):
         call = self._calls.delete(key, context, level, w, n, timeout)
         try:
             return await call
-        except (CancelledError, GeneratorExit):
+        except CancelledError, GeneratorExit:
             self._calls.withdraw(call)
             raise
 

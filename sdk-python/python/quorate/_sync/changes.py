@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from types import TracebackType
-from typing import Generic, Self
+from typing import Self
 
 from quorate import _contents, _native
 from quorate._sync.handle import Handle
@@ -18,7 +18,7 @@ from quorate._types import (
 from quorate.values import Change
 
 
-class _Changes(Handle, Generic[T]):
+class _Changes[T = bytes](Handle):
     """The methods that watches and feeds share."""
 
     __slots__ = ("_changes", "_has_begun", "_is_closed", "_pages", "_token")

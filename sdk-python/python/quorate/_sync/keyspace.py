@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, Generic, Literal, TypeVar, Unpack, overload
+from typing import Any, Literal, TypeVar, Unpack, overload
 
 from quorate._sync.changes import Watch
 from quorate._sync.datatypes import Counter, Map, Set
@@ -32,7 +32,7 @@ from quorate.values import Explanation
 _V = TypeVar("_V")
 
 
-class Keyspace(Handle, Generic[T]):
+class Keyspace[T = bytes](Handle):
     """The methods that buckets and groups share."""
 
     __slots__ = ()

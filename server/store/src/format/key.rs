@@ -11,7 +11,7 @@ pub(crate) struct Key {
     /// The first eight bytes, padded with zeros. They decide nearly every comparison.
     pub(super) head: u64,
     /// The whole key. Only the keys of hints are too long to be inline.
-    bytes: SmallVec<[u8; 32]>,
+    bytes: SmallVec<u8, 32>,
 }
 
 /// An entry's value after a change; `None` if it was removed.
@@ -21,7 +21,10 @@ impl From<&[u8]> for Key {
     fn from(bytes: &[u8]) -> Self {
         let short = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
         let head = u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(short));
-        Self { head, bytes: bytes.try_into().map_or_else(|_| SmallVec::from_slice(bytes), SmallVec::from_buf) }
+        Self {
+            head,
+            bytes: bytes.try_into().map_or_else(|_| SmallVec::from_slice_copy(bytes), |array: [u8; 32]| array.into()),
+        }
     }
 }
 

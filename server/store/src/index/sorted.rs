@@ -11,7 +11,7 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 const SPARE: usize = 16;
 
 /// A number to sort by, and the name of a member.
-pub(super) type Entry = (u64, SmallVec<[u8; 16]>);
+pub(super) type Entry = (u64, SmallVec<u8, 16>);
 
 #[derive(Debug, Default)]
 pub(super) struct Sorted {

@@ -1,10 +1,10 @@
 module quorate.test/redis-libraries
 
-go 1.23
+go 1.27
 
 require (
-	github.com/go-redsync/redsync/v4 v4.13.0
-	github.com/redis/go-redis/v9 v9.18.0
+	github.com/go-redsync/redsync/v4 v4.18.2
+	github.com/redis/go-redis/v9 v9.24.1
 )
 
 require (
@@ -12,5 +12,6 @@ require (
 	github.com/dgryski/go-rendezvous v0.0.0-20200823014737-9f7001d12a5f // indirect
 	github.com/hashicorp/errwrap v1.1.0 // indirect
 	github.com/hashicorp/go-multierror v1.1.1 // indirect
-	go.uber.org/atomic v1.11.0 // indirect
+	go.uber.org/atomic v1.12.0 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )

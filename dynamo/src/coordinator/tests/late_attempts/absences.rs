@@ -41,7 +41,7 @@ fn an_owner_that_becomes_first_replaces_a_put_whose_copy_it_lacks() {
         let reordered = ring_of(Layout { epoch: 5, slots: vec![2, 1, 0], ..layout(3, 3) });
         desk.coordinator.set_ring(desk.now, Some(NodeIndex(2)), reordered, &mut desk.effects);
         owners.put(&[2, 1], "second");
-        assert_eq!(owners.nodes[2].0.coordinator.counters().caught_up, 1);
+        assert!(owners.nodes[2].2.guard.is_none(), "it has read first, instead of writing twice");
         assert_eq!(owners.values(), ["second"]);
     });
 }
