@@ -12,7 +12,8 @@ FLUSHES = [
     "os.fsync(file)",
     "os.fdatasync(file)",
     "mmap.mmap(file, 4096).flush()",
-    "os.pwritev(file, [b'x'], 0, os.RWF_DSYNC)",
+    # A write with `RWF_DSYNC`. A Python that was built for old C libraries has no flags in `os.pwritev`.
+    "from ctypes import *; CDLL(None).pwritev2(file, (c_size_t * 2)(id(file), 1), 1, c_long(0), 2)",
     "os.pwrite(os.open(sys.argv[1], os.O_WRONLY | os.O_DSYNC), b'x', 0)",
 ]
 

@@ -48,7 +48,9 @@ COMMON = """
 def ends_well(program: str, nodes: LocalCluster, *arguments: str) -> str:
     """What a program prints that has to end by itself, with nothing on standard error: no traceback, no "Fatal Python error"."""
     whole = f"PATIENT = {PATIENT!r}\n" + textwrap.dedent(COMMON) + textwrap.dedent(program)
-    command = [sys.executable, "-W", "error::ResourceWarning", "-c", whole, nodes.endpoints, *arguments]
+    # Python warns of every fork beside other threads, such as the client's.
+    warnings = ["-W", "error::ResourceWarning", "-W", "ignore:This process:DeprecationWarning"]
+    command = [sys.executable, *warnings, "-c", whole, nodes.endpoints, *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=CHILD_SECONDS)
     assert ended.returncode == 0 and not ended.stderr, f"{ended.returncode}: {ended.stdout}\n{ended.stderr}"
     return ended.stdout

@@ -102,7 +102,9 @@ def test_the_type_checker_of_editors_has_nothing_to_say(monkeypatch: pytest.Monk
 def test_the_stub_says_what_the_native_module_has(tmp_path: pathlib.Path) -> None:
     # stubtest does not expand `Unpack` in overloads. mypy checks them against their implementation.
     methods = r"(get_value|put|(get|put|delete)_many)"
-    (tmp_path / "allowed").write_text(rf"quorate\..*(Keyspace\.{methods}|Client\.bucket)")
+    # Nor does it know type parameters and `type` statements, which only the Python modules have.
+    syntax = r"__type_params__|Decode|SessionRule|_Connecting|TaggedFeedEvent|Numbers"
+    (tmp_path / "allowed").write_text(rf"quorate\..*(Keyspace\.{methods}|Client\.bucket|\.({syntax}))")
     ended_well(sys.executable, "-m", "mypy.stubtest", "quorate", "--allowlist", str(tmp_path / "allowed"))
 
 

@@ -192,7 +192,7 @@ impl Driver {
         engine.release_keys(now, &mut contents.released);
         engine.sweep(now);
         self.dispatch(engine, now);
-        let jobs: Vec<Job> = contents.jobs.drain(..).collect();
+        let jobs = std::mem::take(&mut contents.jobs);
         self.contents.replace(contents);
         jobs.into_iter().for_each(|job| job(Rc::clone(self)));
         self.perform();

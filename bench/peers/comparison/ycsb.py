@@ -164,6 +164,7 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
     starters: dict[str, Callable[[Path], clusters.Cluster]] = {
         "quorate": lambda folder: clusters.Quorate(folder, built.quorate, "quorate", count),
         "quorate-one": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-one", count),
+        "quorate-split": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-split", count),
         "valkey": clusters.Valkey,
         "etcd": clusters.Etcd,
         "cassandra": lambda folder: clusters.Cassandra(folder, count, options.memory),

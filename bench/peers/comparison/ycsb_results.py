@@ -12,6 +12,7 @@ from histogram import Histogram
 SYSTEMS = {
     "quorate": "Quorate",
     "quorate-one": "Quorate one",
+    "quorate-split": "Quorate split",
     "valkey": "Valkey",
     "etcd": "etcd",
     "cassandra": "Cassandra",

@@ -68,6 +68,8 @@ enum ClientKind {
     Quorate,
     /// Reads at level `one`.
     QuorateOne,
+    /// One client for reads and one for writes.
+    QuorateSplit,
     /// One pipelined connection for reads and one for writes.
     Valkey,
     /// Four of each, so that batches overlap.
@@ -110,6 +112,7 @@ async fn connect_and_serve() -> Outcome<()> {
     match opening.client {
         ClientKind::Quorate => serve_store(quorate_client::connect(endpoint, Level::Available).await?, &opening).await,
         ClientKind::QuorateOne => serve_store(quorate_client::connect(endpoint, Level::One).await?, &opening).await,
+        ClientKind::QuorateSplit => serve_store(quorate_client::connect_split(endpoint).await?, &opening).await,
         ClientKind::Valkey => serve_store(Valkey::connect(endpoint, 1, most).await?, &opening).await,
         ClientKind::ValkeyPool => {
             serve_store(Valkey::connect(endpoint, valkey::POOL_SIZE, most).await?, &opening).await

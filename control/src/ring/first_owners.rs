@@ -31,8 +31,7 @@ pub async fn run(host: &impl Host) {
         let leads =
             leader(&layout, |node| node == host.id() || !host.is_down(node)).is_some_and(|it| it.id == host.id());
         let wanted = if host.has_distant_peers() { FirstOwners::Spread } else { FirstOwners::Shared };
-        let seen =
-            Some((layout.epoch, wanted)).filter(|_| leads && host.check_enabled(Feature::SharedFirstOwners).is_ok());
+        let seen = (leads && host.check_enabled(Feature::SharedFirstOwners).is_ok()).then_some((layout.epoch, wanted));
         polls = if std::mem::replace(&mut measured, seen) == seen { polls + 1 } else { 0 };
         if polls < STEADY_POLLS || seen.is_none() || seen == suited {
             continue;

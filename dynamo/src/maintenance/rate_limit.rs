@@ -85,7 +85,7 @@ impl RateLimiter {
         }
         let now_us = now.0 * 1_000;
         let add = |paid_at_us: u64| paid_at_us.clamp(now_us, now_us + DEBT_MAX_MS * 1_000) + cost_us;
-        let (Ok(before) | Err(before)) = self.paid_at_us.fetch_update(Relaxed, Relaxed, |before| Some(add(before)));
+        let before = self.paid_at_us.update(Relaxed, Relaxed, add);
         add(before) - now_us
     }
 }

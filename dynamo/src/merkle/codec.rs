@@ -100,7 +100,7 @@ fn decode(range: &TreePath, bytes: &[u8]) -> Result<Node, NodeError> {
         return Err(NodeError::Damaged);
     }
     let mut node = Node::new(word(&bytes[BODY_AT..]));
-    for (slot, bytes) in bytes[BODY_AT + 8..].chunks_exact(SLOT_BYTES).enumerate() {
+    for (slot, bytes) in bytes[BODY_AT + 8..].as_chunks::<SLOT_BYTES>().0.iter().enumerate() {
         let mut count = [0; 4];
         count.copy_from_slice(&bytes[..4]);
         node.counts[slot] = u32::from_le_bytes(count);

@@ -131,8 +131,10 @@ fn mint_plain(
     let pin_clock = match pinning {
         _ if is_known && write.fencing.minted.is_some() => None,
         Pinning::Never => None,
-        Pinning::Fenced { after } => Some(apply_write_fence(&mut object, after, &write)?)
-            .filter(|_| !is_known || !object.is_pinned_after(&write.op_id, &write.content, after)),
+        Pinning::Fenced { after } => {
+            let clock = apply_write_fence(&mut object, after, &write)?;
+            (!is_known || !object.is_pinned_after(&write.op_id, &write.content, after)).then_some(clock)
+        }
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
     let mut retried = is_known;

@@ -119,7 +119,7 @@ impl PartitionRow {
         bytes[118] = u8::from(self.is_moved);
         let writer = self.writer.map_or([0; 2], |writer| [writer.actor.0, writer.seq]);
         let optional = [self.floor.counter, self.floor.clock].into_iter().chain(writer);
-        for (place, word) in bytes[FORMAT_3_BYTES..].chunks_exact_mut(8).zip(optional) {
+        for (place, word) in bytes[FORMAT_3_BYTES..].as_chunks_mut::<8>().0.iter_mut().zip(optional) {
             place.copy_from_slice(&word.to_le_bytes());
         }
         let checksum = xxh3_128_with_seed(&bytes[17..], seed(self.view.prefix, self.view.bits));

@@ -125,7 +125,7 @@ fn two_owners_share_a_zone_only_where_zones_are_fewer_than_replicas() {
     one.members.iter_mut().for_each(|member| member.zone = "z".into());
     assert_eq!(one.check(), Ok(()));
     one.members[4].zone = "y".into();
-    one.slots.chunks_exact_mut(3).for_each(|slots| slots.copy_from_slice(&[0, 4, 1]));
+    one.slots.as_chunks_mut().0.fill([0, 4, 1]);
     assert_eq!(one.check(), Ok(()));
     one.slots[..3].copy_from_slice(&[0, 1, 2]);
     assert_eq!(one.check(), Err(LayoutError::ZoneCrowded(0)));

@@ -184,9 +184,9 @@ mod tests {
         start(&shared, make_runtime);
         assert!(!shared.is_closed());
         let (done, jobs) = mpsc::channel();
-        for at in 1..4 {
+        for (at, queue) in shared.queues.iter().enumerate().skip(1) {
             let done = done.clone();
-            assert!(shared.queues[at].push_job(Box::new(move |_| done.send(at).unwrap())));
+            assert!(queue.push_job(Box::new(move |_| done.send(at).unwrap())));
         }
         let mut at_work: Vec<usize> =
             (1..4).map(|_| jobs.recv_timeout(Duration::from_secs(20)).expect("each thread works")).collect();

@@ -52,7 +52,7 @@ fn parse_hex(text: &str) -> Option<Bytes> {
         .map(|digit| digit.to_digit(16).and_then(|value| u8::try_from(value).ok()))
         .collect();
     let digits = digits?;
-    digits.len().is_multiple_of(2).then(|| digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    digits.len().is_multiple_of(2).then(|| digits.as_chunks().0.iter().map(|[high, low]| high << 4 | low).collect())
 }
 
 /// The bytes of a file, or of standard input for `-`.

@@ -78,7 +78,7 @@ fn has_gap(token: &str) -> bool {
     let bytes = URL_SAFE_NO_PAD.decode(token).expect("a token is base64");
     let nodes = usize::from(u16::from_le_bytes([bytes[9], bytes[10]]));
     // After the cursors and the extension, a gap begins with a node's id, and other entries with a tag just below 2^64.
-    bytes[11..].chunks_exact(24).skip(nodes + 4).any(|entry| entry[1..8] != [0xff; 7])
+    bytes[11..].as_chunks::<24>().0.iter().skip(nodes + 4).any(|entry| entry[1..8] != [0xff; 7])
 }
 
 /// Reads a watch until every writer has ended; returns the values of each key.

@@ -241,7 +241,7 @@ def test_tools_that_cannot_be_installed_fail_with_the_command_that_installs_them
         tools.install({"sh": "dash", "no-such-program": "absent"})
 
 
-@pytest.mark.parametrize(("version", "is_enough"), [("1.19.8", False), ("1.23.0", True), ("1.100.1", True)])
+@pytest.mark.parametrize(("version", "is_enough"), [("1.19.8", False), ("1.27.0", True), ("1.100.1", True)])
 def test_a_toolchain_that_is_too_old_counts_as_missing(monkeypatch, tmp_path, version, is_enough):
     (tmp_path / "go").write_text(f"#!/bin/sh\necho go version go{version} linux/amd64\n")
     (tmp_path / "go").chmod(0o755)

@@ -123,7 +123,7 @@ impl Round {
         if change.op_id.is_stamped() {
             self.applied.open_lanes(self.clock());
         }
-        let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
+        let stamp = (change.op_id.is_stamped() && self.applied.has_lanes()).then_some(change.op_id.sequence);
         let idempotent_id =
             if let Mutation::Add(increment) = &change.mutation { increment.idempotent_id() } else { None };
         let key_status = idempotent_id.map(|id| self.applied.recall_key(id, self.rules.wall_ms));

@@ -74,7 +74,7 @@ impl TestCoordinator {
 
     /// Answers the reads that were sent, and returns their number.
     fn answer_reads(&mut self, answer: impl Fn(u16, &ReplicaRequest) -> ReplicaReply) -> usize {
-        let reads: Vec<Effect> = self.effects.drain(..).collect();
+        let reads = core::mem::take(&mut self.effects);
         for read in &reads {
             match read {
                 Effect::Peer { to, call: Some(call), operation } => self.answer(*call, answer(to.0, operation)),

@@ -74,7 +74,7 @@ fn assert_good(what: &str, old: Option<&Layout>, plan: &Plan) {
     let load = load_max(&plan.layout);
     assert!(load <= LOAD_MAX, "{what}: the fullest node holds {load} of its share");
     assert!((load - summary.balance.max).abs() < 1e-9, "{what}: {load}, but the summary says {:?}", summary.balance);
-    for slots in plan.layout.slots.chunks_exact(3) {
+    for slots in plan.layout.slots.as_chunks::<3>().0 {
         let zone = |at: usize| plan.layout.members[usize::from(slots[at])].zone.as_str();
         assert!(zone(0) != zone(1) && zone(0) != zone(2) && zone(1) != zone(2), "{what}: two replicas in one zone");
     }
@@ -178,7 +178,7 @@ fn six_hundred_changes_do_not_wear_the_map_out() {
 fn a_node_shares_its_partitions_with_many() {
     let layout = planned(None, (0..1000).map(|number| spread(number, EQUAL, EVEN)).collect()).layout;
     let mut peers = vec![BTreeSet::<u16>::new(); 1000];
-    for slots in layout.slots.chunks_exact(3) {
+    for slots in layout.slots.as_chunks::<3>().0 {
         slots.iter().for_each(|&node| peers[usize::from(node)].extend(slots.iter().filter(|&&peer| peer != node)));
     }
     // 197 partitions with two other owners each: in a random layout, about 310 of the 800 nodes in other zones.

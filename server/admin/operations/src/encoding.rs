@@ -31,10 +31,10 @@ fn map_with_long_numbers(bytes: &Bytes) -> Option<String> {
     /// A float holds every number that has fewer digits.
     const LONG_DIGITS: usize = 16;
     let (Kind::Map, texts) = quorate::bridge::view(bytes)? else { return None };
-    let field = |pair: &[Bytes]| {
-        format!("{}:{}", Value::from(String::from_utf8_lossy(&pair[0])), String::from_utf8_lossy(&pair[1]))
+    let field = |[name, value]: &[Bytes; 2]| {
+        format!("{}:{}", Value::from(String::from_utf8_lossy(name)), String::from_utf8_lossy(value))
     };
-    let text = format!("{{{}}}", texts.chunks_exact(2).map(field).collect::<Vec<_>>().join(","));
+    let text = format!("{{{}}}", texts.as_chunks().0.iter().map(field).collect::<Vec<_>>().join(","));
     let is_long = text.split(|next: char| !next.is_ascii_digit() && next != '.').any(|run| run.len() >= LONG_DIGITS);
     is_long.then_some(text)
 }

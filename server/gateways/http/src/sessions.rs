@@ -253,8 +253,7 @@ pub(super) fn token_of(shown: &HeaderValue) -> Result<String, Problem> {
     if scheme.eq_ignore_ascii_case("bearer") {
         return Ok(rest.trim().to_owned());
     }
-    let decoded =
-        Some(rest).filter(|_| scheme.eq_ignore_ascii_case("basic")).and_then(|it| STANDARD.decode(it.trim()).ok());
+    let decoded = STANDARD.decode(rest.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
     let text = decoded.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(wrong)?;
     text.split_once(':').map(|(_, password)| password.to_owned()).ok_or_else(wrong)
 }

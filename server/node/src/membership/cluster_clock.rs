@@ -176,7 +176,7 @@ impl ClusterClock {
 impl Membership {
     /// Has the workers ping peers whenever samples are due. Runs forever.
     pub(crate) async fn sample_clocks(self: Arc<Self>) {
-        for turn in 0_usize.. {
+        for turn in (0..usize::MAX).cycle() {
             let (pings, pause_ms) =
                 self.clock.update(|time, now| (time.take_pings(now.tick), time.next_sample().since(now.tick)));
             if pings > 0 {

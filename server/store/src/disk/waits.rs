@@ -44,7 +44,7 @@ impl DiskWaits {
     pub fn probe<R>(&self, read: impl FnOnce() -> R) -> R {
         let (result, has_waited) = self.observe(read);
         if !has_waited {
-            let _ = self.probes_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+            let _ = self.probes_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1));
         }
         result
     }

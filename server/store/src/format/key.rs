@@ -21,10 +21,7 @@ impl From<&[u8]> for Key {
     fn from(bytes: &[u8]) -> Self {
         let short = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
         let head = u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(short));
-        Self {
-            head,
-            bytes: bytes.try_into().map_or_else(|_| SmallVec::from_slice_copy(bytes), |array: [u8; 32]| array.into()),
-        }
+        Self { head, bytes: bytes.try_into().map_or_else(|_| SmallVec::from(bytes), |array: [u8; 32]| array.into()) }
     }
 }
 

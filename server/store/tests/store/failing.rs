@@ -133,7 +133,7 @@ fn write_until_it_fails(directory: &Path) {
     let store: Store = open(&config(directory));
     say("open");
     let (mut worker, mut numbers) = (Worker::new(&store), Random::new(u64::from(std::process::id())));
-    for round in 1_u64.. {
+    for round in 1..u64::MAX {
         let keys: std::collections::BTreeSet<u64> = (0..50).map(|_| numbers.below(3_000)).collect();
         // Counts grow from child to child, because process numbers do and rounds do within one.
         let count = u64::from(std::process::id()) << 32 | round;

@@ -140,7 +140,7 @@ impl World {
 
 /// Stands for the daemon's background tasks. A request that an operator has cleared is staged again, as after a restart.
 async fn gossip(host: NodeHost) {
-    for round in 0_u64.. {
+    for round in 0..u64::MAX {
         let begun = host.world().next_round(host.node);
         begun.await;
         if round > 0 && !host.world().random.chance(GOSSIPS) {

@@ -264,8 +264,7 @@ impl World {
         let context = self.clients[client].contexts[other].last()?.clone();
         let is_other = other != key;
         let at = self.random.draw();
-        Some(Basis::Context(if is_other && at.is_multiple_of(3) { flipped(&context, at) } else { context }))
-            .filter(|_| is_other)
+        is_other.then(|| Basis::Context(if at.is_multiple_of(3) { flipped(&context, at) } else { context }))
     }
 
     pub(super) fn put(&mut self, client: usize, basis: Basis) -> Action {

@@ -121,7 +121,7 @@ fn open(path: &Path) -> Result<Env<WithoutTls>, heed::Error> {
 fn key(number: u64) -> [u8; KEY_BYTES] {
     let mut random = Random::new(number);
     let mut key = [0; KEY_BYTES];
-    key.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random.next_u64().to_be_bytes()));
+    key.as_chunks_mut().0.fill_with(|| random.next_u64().to_be_bytes());
     key
 }
 

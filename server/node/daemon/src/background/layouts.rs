@@ -46,7 +46,7 @@ struct FetchError {
     /// The error from the last node that was asked.
     last: Failure,
     /// A node that has newer layouts, but has pruned this one.
-    pruned_by: Option<Member>,
+    pruned_by: Option<Box<Member>>,
 }
 
 /// Runs the fetch loop. Never returns.
@@ -170,7 +170,7 @@ async fn fetch_from_any(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Mi
         }
         let is_missing = failed.last.code == ErrorCode::StaleView;
         if is_missing && newest_epoch(host, member).await.is_ok_and(|newest| newest > epoch) {
-            failed.pruned_by = Some(member.clone());
+            failed.pruned_by = Some(Box::new(member.clone()));
         }
     }
     Err(failed)
