@@ -285,6 +285,10 @@ impl ClusterTime {
     }
 
     fn doubt(&mut self, now: Tick) {
+        // A peer that was out of reach before may be back, and able to tell the time.
+        if self.doubted_since.is_none() {
+            self.unreachable.clear();
+        }
         if self.doubted_since.is_none() || now >= self.waits_until {
             self.waits_until = now.after(WAIT_MS);
         }

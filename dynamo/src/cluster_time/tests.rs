@@ -242,6 +242,17 @@ fn the_time_follows_when_most_clocks_step() {
 }
 
 #[test]
+fn a_new_doubt_waits_for_peers_that_were_unreachable_before_it() {
+    let mut node = Node::healthy(2);
+    [1, 2].into_iter().for_each(|peer| node.time.note_unreachable(NodeId(peer)));
+    node.pass(60_000);
+    node.time.suspect(node.now.tick);
+    assert!(node.time.waits_until(node.now.tick).is_some());
+    [1, 2].into_iter().for_each(|peer| node.time.note_unreachable(NodeId(peer)));
+    assert_eq!(node.time.waits_until(node.now.tick), None);
+}
+
+#[test]
 fn small_rings_and_isolated_nodes_use_the_system_clock() {
     assert_eq!(Node::start(0, HOUR).error(), Some(HOUR));
     let mut pair = Node::healthy(1);

@@ -144,7 +144,8 @@ impl Object {
             let Some(theirs) = decode(other) else { return false };
             let has_ended = match other.is_emptied() {
                 true => theirs.deleted_at().is_some_and(|at| lifetime.expiry.clock < at && at <= version.clock),
-                false => Lifetime::of(other, &theirs).overrides(&lifetime),
+                // A clock that is behind gives a later version an expiry in the past.
+                false => other.clock <= version.clock && Lifetime::of(other, &theirs).overrides(&lifetime),
             };
             has_ended && state.has_inherited_ttl_from(&theirs)
         })

@@ -222,6 +222,19 @@ fn an_update_after_a_delete_that_its_replica_missed_does_not_inherit_the_ttl() {
 }
 
 #[test]
+fn a_later_update_by_a_clock_that_is_behind_lifts_no_ttl() {
+    for kind in KINDS {
+        let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+        mint(&mut stale, &mut a, &addition(kind, "first"), 100, 900);
+        let mut behind = stale.clone();
+        mint(&mut stale, &mut a, &addition(kind, "second"), 300, 0);
+        mint(&mut behind, &mut b, &addition(kind, "third"), 400, 250);
+        stale.merge(&behind);
+        assert_eq!(found(&stale, kind, 5_000), None);
+    }
+}
+
+#[test]
 fn a_deleted_ttl_does_not_extend_the_next_incarnation() {
     for kind in KINDS {
         for (stale_clock, expected) in [(350, None), (450, Some((1, 0)))] {

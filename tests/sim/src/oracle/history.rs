@@ -393,8 +393,13 @@ impl History {
                 continue;
             }
             let overlaps = old.acknowledged.is_none_or(|call| call.ended_us >= new.began_us);
+            // A context that was read between two applications covers only the first, since their ids differ.
+            let is_read_early =
+                new.read().zip(old.acknowledged).is_some_and(|(read, call)| read.began_us <= call.ended_us);
             excused = match old.lacks_fence() {
-                exemption if old.is_rewritten && overlaps => exemption.or(Some(Exemption::AppliedTwice)),
+                exemption if old.is_rewritten && (overlaps || is_read_early) => {
+                    exemption.or(Some(Exemption::AppliedTwice))
+                }
                 _ if old.mints < 2 => None,
                 Some(Exemption::ReleasedClient) if has_read && self.remembers(old) => None,
                 None if overlaps => Some(Exemption::AppliedTwice),

@@ -74,7 +74,9 @@ impl World {
 
     pub(super) fn narrow_window(&mut self, node: usize, peer: usize, sent_us: u64, is_reached: bool) {
         let Some(clock) = self.nodes[node].clock_mut().filter(|clock| clock.peers.contains(&peer)) else { return };
-        let Some(window) = clock.window.as_mut().filter(|window| sent_us >= window.since_us) else { return };
+        // A node can't tell whether an attempt that fails now began before its suspension.
+        let is_current = |window: &&mut Window| sent_us >= window.since_us || !is_reached;
+        let Some(window) = clock.window.as_mut().filter(is_current) else { return };
         if !is_reached {
             window.refused.insert(peer);
             return;
