@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import array
+import builtins
 import ctypes
 import dataclasses
 import json
@@ -120,6 +121,13 @@ def test_a_boolean_is_no_amount_and_no_time(db: Client, key: str) -> None:
 def test_json_refuses_what_would_come_back_changed(value: object) -> None:
     with pytest.raises(TypeError, match="value: "):
         codecs.json.encode(value)
+
+
+def test_json_checks_the_keys_of_a_frozendict_too() -> None:
+    frozen = getattr(builtins, "frozendict", dict)
+    for value in (frozen({1: 2}), frozen(inner={None: 1})):
+        with pytest.raises(TypeError, match="read back as a string"):
+            codecs.json.encode(value)
 
 
 def test_ordinary_floats_are_read_as_floats() -> None:

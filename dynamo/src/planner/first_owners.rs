@@ -3,13 +3,17 @@
 //! instead, so that no zone's clients pay a round trip for every write.
 
 use alloc::{collections::BTreeMap, vec, vec::Vec};
-use core::cmp::Reverse;
+use core::{cmp::Reverse, mem};
 
 use crate::{
     layout::{Layout, NodeIndex, SLOT_EMPTY},
     rebalance_progress::RebalanceProgress,
+    staging::active,
     upgrade::{ClusterVersion, Feature},
 };
+
+/// A node gives up sets of partitions while it coordinates more than this part of its share.
+const BURDEN_PERCENT_MAX: u64 = 115;
 
 /// How a layout chooses the first owners of the partitions that have the same owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,26 +52,47 @@ impl Layout {
         (next.slots != self.slots).then_some(next)
     }
 
-    /// Gives each set of owners one first owner. A set that has one keeps it. The others, largest first, get the owner
-    /// that coordinates least for its weight.
+    /// Whether this layout differs from its predecessor only in the order of owners.
+    pub fn only_reorders(&self, before: &Self) -> bool {
+        let settings = |layout: &Self| (layout.replicas, layout.partition_bits);
+        (&self.members, &self.buckets, settings(self)) == (&before.members, &before.buckets, settings(before))
+            && self.slots != before.slots
+            && (0..self.partitions()).all(|partition| self.keeps_owners(before, partition))
+    }
+
+    /// Gives each set of owners one first owner. A set that has one keeps it, unless that node coordinates far more
+    /// than its share. The others, largest first, get the owner that coordinates least for its weight.
     pub fn share_first_owners(&mut self) {
-        let (mut coordinated, mut open) = (vec![0; self.members.len()], Vec::new());
-        for (owners, partitions) in self.owner_sets() {
-            match self.common_first(&partitions) {
-                Some(first) => coordinated[usize::from(first)] += partitions.len() as u64,
-                None => open.push((owners, partitions)),
+        let with_first = |(owners, partitions): (_, Vec<u32>)| (self.common_first(&partitions), owners, partitions);
+        let mut sets: Vec<_> = self.owner_sets().into_iter().map(with_first).collect();
+        sets.sort_by_key(|(.., partitions)| Reverse(partitions.len()));
+        let mut coordinated = vec![0; self.members.len()];
+        for (first, _, partitions) in &sets {
+            first.iter().for_each(|first| coordinated[usize::from(*first)] += partitions.len() as u64);
+        }
+        let burden = |node: u16, count: u64| (count << 32) / u64::from(self.members[usize::from(node)].weight.max(1));
+        let weights: u64 = active(self).map(|member| u64::from(member.weight)).sum();
+        let burden_max = (u64::from(self.partitions()) << 32) / weights.max(1) * BURDEN_PERCENT_MAX / 100;
+        // Each move lowers the higher of two burdens, so this ends.
+        let mut has_moved = true;
+        while mem::take(&mut has_moved) {
+            for (first, owners, partitions) in &mut sets {
+                let count = partitions.len() as u64;
+                let present = first.map_or(u64::MAX, |first| burden(first, coordinated[usize::from(first)]));
+                let offers =
+                    owners.iter().map(|owner| (burden(*owner, coordinated[usize::from(*owner)] + count), *owner));
+                if let Some((_, owner)) = offers.min().filter(|(lower, _)| present > burden_max.max(*lower)) {
+                    first.replace(owner).into_iter().for_each(|former| coordinated[usize::from(former)] -= count);
+                    coordinated[usize::from(owner)] += count;
+                    has_moved = true;
+                }
             }
         }
-        open.sort_by_key(|(_, partitions)| Reverse(partitions.len()));
-        for (owners, partitions) in open {
-            let count = partitions.len() as u64;
-            let burden = |node: &&u16| {
-                let node = usize::from(**node);
-                ((coordinated[node] + count) << 32) / u64::from(self.members[node].weight.max(1))
-            };
-            let Some(&first) = owners.iter().min_by_key(burden) else { continue };
-            coordinated[usize::from(first)] += count;
-            partitions.iter().for_each(|partition| self.put_first(*partition, first));
+        for (first, _, partitions) in sets {
+            partitions
+                .iter()
+                .zip(first.iter().cycle())
+                .for_each(|(partition, first)| self.put_first(*partition, *first));
         }
     }
 

@@ -5,6 +5,7 @@ Unlike the standard module, these functions fail where data would be changed.
 
 from __future__ import annotations
 
+import builtins
 import json
 import math
 import re
@@ -17,6 +18,10 @@ __all__ = ["Numbers", "check_not_rounded", "dumps", "dumps_exactly", "loads_exac
 
 type Numbers = Literal["decimal"] | Literal["float"]
 """How to read the numbers that have a fraction or an exponent."""
+
+# Python 3.15 also writes a `frozendict` as an object.
+_OBJECTS: tuple[type, ...] = (dict, getattr(builtins, "frozendict", dict))
+_CONTAINERS = (*_OBJECTS, list, tuple)
 
 # Every number that a float rounds has 16 digits, or an exponent of three.
 _MAY_BE_LONG = re.compile(rb"[\d.]{16}|[eE][+-]?\d{3}")
@@ -103,8 +108,8 @@ def _finite_float(text: str) -> float:
 
 def _scalars(value: Any) -> Iterator[object]:
     kind: type = value.__class__
-    if issubclass(kind, dict | list | tuple):
-        for item in value.values() if issubclass(kind, dict) else value:
+    if issubclass(kind, _CONTAINERS):
+        for item in value.values() if issubclass(kind, _OBJECTS) else value:
             yield from _scalars(item)
     else:
         yield value
@@ -116,10 +121,10 @@ def _check_names(value: Any) -> None:
     while pending:
         item = pending.pop()
         kind: type = item.__class__
-        if not issubclass(kind, (dict, list, tuple)) or id(item) in seen:
+        if not issubclass(kind, _CONTAINERS) or id(item) in seen:
             continue
         seen.add(id(item))
-        if issubclass(kind, dict):
+        if issubclass(kind, _OBJECTS):
             for name in item:
                 if not isinstance(name, str):
                     raise TypeError(f"value: the key {name!r} would be read back as a string; pass str(key)")

@@ -36,6 +36,7 @@ fn a_new_order_moves_nothing_and_is_final() {
         let new = old.reordered(FirstOwners::Shared, &Complete).unwrap();
         assert_eq!((new.check_after(&old), owners(&new)), (Ok(()), owners(&old)));
         assert!((0..new.partitions()).all(|partition| new.spans.of(partition) == old.spans.of(partition)));
+        assert!(new.only_reorders(&old) && !new.only_reorders(&new));
         assert!(new.shares_first_owners() && new.reordered(FirstOwners::Shared, &Complete).is_none());
         assert!(nodes == 3 || is_even(&shares(&new, false), 1.4), "{:?}", shares(&new, false));
     }
@@ -61,7 +62,7 @@ fn a_growing_ring_keeps_its_kind_of_order() {
         for number in 3..12 {
             let next = plan_change(&layout, &staged([Change::Join(member(number, 0, 1))]), &Complete).unwrap().layout;
             assert_eq!((next.check_after(&layout), next.shares_first_owners()), (Ok(()), is_shared));
-            assert!(is_even(&shares(&next, false), 2.0), "{:?}", shares(&next, false));
+            assert!(is_even(&shares(&next, false), 1.5), "{:?}", shares(&next, false));
             layout = next;
         }
     }

@@ -51,32 +51,43 @@ pub(super) async fn clear(node: &Arc<NodeParts>) -> Result<StagedPlan, Failure> 
     staged.map_err(|failure| unplanned("the staged changes are discarded", failure))
 }
 
-/// Stages the changes that undo the newest layout. `epoch` must be its epoch, or 0.
+/// The newest layout that did more than reorder owners, after its predecessor. `None` if the ring was never changed.
+async fn last_change(node: &Arc<NodeParts>, mut after: Arc<Layout>) -> Result<Option<[Arc<Layout>; 2]>, Failure> {
+    while after.epoch > 1 {
+        let wanted = after.epoch - 1;
+        let before = Arc::new(NodeHost::new(node).blocking(move |host| layout_at(&host.node, wanted)).await?);
+        if !after.only_reorders(&before) {
+            return Ok(Some([before, after]));
+        }
+        after = before;
+    }
+    Ok(None)
+}
+
+/// Stages the changes that undo the last change. `epoch` must be its epoch or a later one, or 0.
 pub(super) async fn abort(node: &Arc<NodeParts>, epoch: u64) -> Result<StagedPlan, Failure> {
     let newest = node.membership.layout();
     let refused = |message: String| Err(Failure::new(ErrorCode::InvalidRequest, message));
+    let Some([before, changed]) = last_change(node, Arc::clone(&newest)).await? else {
+        return refused("the ring was never changed; nothing was staged".to_owned());
+    };
     match epoch {
         0 => {}
-        epoch if epoch < newest.epoch => {
+        epoch if epoch < changed.epoch => {
             return refused(format!(
                 "epoch {epoch} is not the latest ({} is), and only the latest can be undone; nothing was staged",
-                newest.epoch
+                changed.epoch
             ));
         }
         epoch if epoch > newest.epoch => return Err(not_here(format!("this node does not have epoch {epoch} yet"))),
         _ => {}
     }
-    if newest.epoch == 1 {
-        return refused("the ring was never changed; nothing was staged".to_owned());
-    }
-    let wanted = newest.epoch - 1;
-    let before = NodeHost::new(node).blocking(move |host| layout_at(&host.node, wanted)).await?;
     let changes = changes_to_revert(&before, &newest);
     if changes.is_empty() {
         return refused(format!(
             "nothing in epoch {} can be undone: partition splits, address changes and force-removals are permanent; \
              nothing was staged",
-            newest.epoch
+            changed.epoch
         ));
     }
     stage(node, changes).await
