@@ -48,7 +48,6 @@ use dispatcher::Dispatcher;
 pub(crate) use guards::{KeyGuard, PendingWrite, TaskGuard};
 pub use lease::Lease;
 pub(crate) use queue::Contents;
-use queue::Job;
 pub(crate) use shared::{Config, Shared};
 
 /// How often the access token file is reread.

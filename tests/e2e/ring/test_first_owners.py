@@ -1,5 +1,7 @@
 """An upgraded ring reorders its owners by itself, which neither moves data nor hides the operator's last change."""
 
+import json
+
 from region_clusters import Regions, wait_for
 
 
@@ -13,7 +15,8 @@ def test_a_finalized_ring_shares_first_owners_and_can_still_undo_its_last_change
             return {bucket.explain(key).owners[0].name for key in keys}
 
         ring.run("ring stage reweight n1 101")
-        ring.run("ring commit --yes --wait")
+        plan = json.loads(ring.run("ring plan --output json"))["plan"]
+        ring.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']} --wait")
         assert len(first_owners()) == 3
         ring.run("upgrade finalize")
         wait_for(first_owners, lambda names: len(names) == 1)
