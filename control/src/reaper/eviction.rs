@@ -43,6 +43,7 @@ const LIMIT_BYTES_MIN: u64 = 256 << 10;
 /// Bounds on the wait for other owners' deletes to arrive. Within them, the wait is as long as a local batch takes.
 const PEER_WAIT: Duration = Duration::from_millis(10);
 const PEER_WAIT_MAX: Duration = Duration::from_millis(200);
+const UNTIMED_PEER_WAIT: Duration = Duration::from_millis(100);
 
 /// The pause after a pass that evicted nothing: a multiple of the time spent sampling, and its minimum.
 const IDLE_FACTOR: u32 = 4;
@@ -223,11 +224,14 @@ async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BT
     };
     let Some(batch_time) = evict_share(host, name, own.iter(), is_gone).await else { return true };
     let mut left: Vec<&Entry> = others.iter().collect();
+    // A node that is first for none of them has timed no batch, and the first owner's victims need not be among its own.
+    let wait = if own.is_empty() { UNTIMED_PEER_WAIT } else { PEER_WAIT.max(batch_time) };
+    let bytes = || find_cache(host, name).filter(|_| own.is_empty()).map(|cache| cache.size.entry_bytes);
     while !left.is_empty() {
-        host.sleep(PEER_WAIT.max(batch_time)).await;
-        let before = left.len();
+        let (before, bytes_before) = (left.len(), bytes());
+        host.sleep(wait).await;
         left.retain(|entry| !is_gone(entry));
-        if left.len() == before {
+        if left.len() == before && bytes() >= bytes_before {
             if evict_share(host, name, left.into_iter(), is_gone).await.is_none() {
                 return true;
             }
