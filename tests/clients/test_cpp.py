@@ -32,7 +32,7 @@ def missing():
         return "no capnp on this machine (Debian: apt-get install capnproto)"
     if not shutil.which(COMPILER):
         return "no C++ compiler on this machine (Debian: apt-get install g++)"
-    probe = [COMPILER, "-std=c++23", "-fsyntax-only", "-x", "c++", "-"]
+    probe = [COMPILER, "-std=c++17", "-fsyntax-only", "-x", "c++", "-"]
     if subprocess.run(probe, input=b"#include <capnp/ez-rpc.h>\n", capture_output=True).returncode != 0:
         return "no C++ library of Cap'n Proto on this machine (Debian: apt-get install libcapnp-dev)"
     return None
@@ -61,5 +61,5 @@ def test_the_schema_compiles_as_it_is(tmp_path):
     assert len(files) == 5
     subprocess.run(["capnp", "compile", f"-oc++:{tmp_path}", f"--src-prefix={ROOT}/schema", *files], check=True)
     whole = "".join(f'#include "{file.name}.h"\n' for file in files) + "Node::Client *node; Member::Reader *member;\n"
-    built = subprocess.run([COMPILER, "-std=c++23", "-fsyntax-only", "-x", "c++", "-"], input=whole, cwd=tmp_path, capture_output=True, text=True)
+    built = subprocess.run([COMPILER, "-std=c++17", "-fsyntax-only", "-x", "c++", "-"], input=whole, cwd=tmp_path, capture_output=True, text=True)
     assert built.returncode == 0, built.stderr

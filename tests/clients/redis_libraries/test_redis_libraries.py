@@ -55,7 +55,7 @@ LIBRARIES = {
     "php-sessions": ("php/sessions.php", "", []),
     "laravel": ("php/laravel.php", INDEPENDENT, []),
     "rails": ("ruby/rails_cache.rb", INDEPENDENT, []),
-    "spring-session": ("java/SpringSession.java", INDEPENDENT, []),
+    "spring-session": ("java/SpringSession.java", INDEPENDENT, PROBE),
     "redsync": ("go/redsync", "", PROBE),
 }
 SITES = {"django": "python/django_site.py", "flask": "python/flask_site.py", "express": "node/express-site.mjs"}
