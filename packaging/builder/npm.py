@@ -32,7 +32,7 @@ def build(release: Release) -> None:
 
 def client(release: Release) -> None:
     manifest = json.loads((SOURCE / "package.json").read_text())
-    for field in ("devDependencies", "files", "napi", "overrides", "scripts"):
+    for field in ("devDependencies", "files", "napi", "scripts"):
         del manifest[field]
     if release.is_for_registry:
         manifest |= platform_dependencies("quorate")
