@@ -1,15 +1,16 @@
-//! A node's in-memory log of recent writes, which watches read. This module decides which writes are logged and which
-//! are evicted. It is not a write-ahead log: only watches read it, and the other owners log the same writes.
+//! A node's in-memory log of recent writes, which watches read. This module decides which writes are logged, and
+//! `history` which are evicted. It is not a write-ahead log: only watches read it, and the other owners log the same
+//! writes.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
-    vec::Vec,
-};
-use core::{cmp::Reverse, ops::RangeInclusive};
+mod history;
+
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::history::{BucketLog, Entry, Eviction, History};
 use super::{
     Announcement, Lineage, Notice, StoredChange,
     announcement::{Pending, Subject},
@@ -31,9 +32,6 @@ pub const LATE_MS: u64 = 60_000;
 /// The memory overhead of a log entry, in addition to its record.
 const ENTRY_BYTES: usize = 160;
 
-/// Each eviction frees the log's size divided by this number, because choosing the bucket requires a search.
-const EVICTED_PARTS: usize = 1_024;
-
 /// The maximum number of writes that are read at once, so that a reader does not hold up the writers.
 const READ_MAX: usize = 1_024;
 
@@ -43,9 +41,6 @@ const SEARCH_MAX: usize = 16_384;
 
 /// The maximum number of operations that a log remembers for [`Notice`]s of overwritten retries. They take 1 MB.
 const OPERATIONS_MAX: usize = 65_536;
-
-/// The maximum number of buckets that have no writes in the log, but whose last eviction is still tracked individually.
-const EMPTY_BUCKETS_MAX: usize = 4_096;
 
 /// A version in a record that a node has stored durably.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,40 +98,12 @@ pub struct Excerpt<T> {
 #[derive(Debug)]
 pub struct WriteLog<T> {
     id: u64,
-    bytes_max: usize,
-    bytes: usize,
     last: u64,
-    /// By the hash of the name.
-    buckets: BTreeMap<u64, BucketLog<T>>,
-    /// The sizes and hashes of the buckets that have writes.
-    sizes: BTreeSet<(usize, u64)>,
-    /// The last eviction from any bucket that is not in `buckets`.
-    forgotten: Eviction,
+    history: History<T>,
     announcements: Pending,
     /// A direct-mapped cache of the logged operations and their clocks. A miss can only cause a needless gap.
     operations: Vec<(u64, u64)>,
     highest_clock: u64,
-}
-
-#[derive(Debug)]
-struct BucketLog<T> {
-    entries: VecDeque<Entry<T>>,
-    bytes: usize,
-    evicted: Eviction,
-}
-
-#[derive(Debug)]
-struct Entry<T> {
-    position: u64,
-    at_ms: u64,
-    write: T,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Eviction {
-    position: u64,
-    /// From this time on nothing was evicted.
-    since_ms: u64,
 }
 
 impl LoggedWrite {
@@ -207,16 +174,20 @@ impl LoggedWrite {
         Some(Self { retry: Some(tag), ..Self::new(self.store_key, self.record.clone()) })
     }
 
-    /// The notice that it is, if its bucket and key are wanted.
-    pub fn notice(&self, position: u64, is_wanted: impl Fn(&[u8], &[u8]) -> bool) -> Option<Notice> {
+    /// Its stored bucket name and key, without decoding the record.
+    pub fn names(&self) -> Option<(&[u8], &[u8])> {
+        record::names(&self.record)
+    }
+
+    pub fn store_key(&self) -> StoreKey {
+        self.store_key
+    }
+
+    /// The notice that it is, if any.
+    pub fn notice(&self, position: u64) -> Option<Notice> {
         let (store_key, operation) = (self.store_key, self.operation(self.retry?));
-        let record = record::decode(&store_key, &self.record).ok()?;
-        is_wanted(&record.bucket, &record.key).then_some(Notice {
-            store_key,
-            operation,
-            logged_clock: self.logged_clock,
-            position,
-        })
+        record::decode(&store_key, &self.record).ok()?;
+        Some(Notice { store_key, operation, logged_clock: self.logged_clock, position })
     }
 
     fn operation(&self, tag: OpTag) -> u64 {
@@ -403,12 +374,8 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         let forgotten = Eviction { position: last, since_ms: now_ms };
         Self {
             id: id.max(1),
-            bytes_max,
-            bytes: 0,
             last,
-            buckets: BTreeMap::new(),
-            sizes: BTreeSet::new(),
-            forgotten,
+            history: History::new(bytes_max, forgotten),
             announcements: Pending::default(),
             operations: alloc::vec![(0, 0); (bytes_max / ENTRY_BYTES).clamp(1, OPERATIONS_MAX)],
             highest_clock: 0,
@@ -427,8 +394,7 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Replaces the time that was given to [`Self::new`], which a node must do before it has compared its clock.
     pub fn correct_start(&mut self, assumed_ms: u64, actual_ms: u64) {
-        let evictions = self.buckets.values_mut().map(|bucket| &mut bucket.evicted).chain([&mut self.forgotten]);
-        evictions.filter(|it| it.since_ms == assumed_ms).for_each(|it| it.since_ms = actual_ms);
+        self.history.correct_time(assumed_ms, actual_ms);
     }
 
     /// Whether a write belongs in the log. An announced one does at any age, however long its import has taken.
@@ -450,7 +416,7 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         self.announcements.remove(&write);
         self.last += 1;
         self.insert(self.last, now_ms, write);
-        self.evict();
+        self.history.evict(self.last);
     }
 
     fn slot(&mut self, operation: u64) -> &mut (u64, u64) {
@@ -466,7 +432,7 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Announces a write that the stored `record` has replaced, unless it is in the log.
     pub fn witness(&mut self, store_key: StoreKey, record: &[u8], id: WriteId, now_ms: u64) {
-        let bucket = self.buckets.get(&xxh3_64(record::bucket(record).unwrap_or_default()));
+        let bucket = self.history.bucket(bucket_hash(record));
         let latest = bucket.into_iter().flat_map(|bucket| bucket.entries.iter().rev().take(SEARCH_MAX));
         let is_logged = latest.map(|entry| entry.write.as_ref()).any(|write| {
             write.store_key == store_key
@@ -484,84 +450,22 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
     }
 
     fn insert(&mut self, position: u64, at_ms: u64, write: LoggedWrite) {
-        let (name, bytes) = (xxh3_64(record::bucket(&write.record).unwrap_or_default()), write.bytes());
-        let evicted = self.forgotten;
-        let bucket = self.buckets.entry(name).or_insert_with(|| BucketLog::new(evicted));
-        self.sizes.remove(&(bucket.bytes, name));
-        bucket.entries.push_back(Entry { position, at_ms, write: write.into() });
-        bucket.bytes += bytes;
-        self.bytes += bytes;
-        self.sizes.insert((bucket.bytes, name));
-    }
-
-    /// Half of the log is divided among the buckets, so that a busy one does not interrupt the watches of quiet ones. Beyond these
-    /// shares the oldest writes go first, so that idle buckets do not take the history of a busy one.
-    fn evict(&mut self) {
-        while self.bytes > self.bytes_max {
-            let share = self.bytes_max / (2 * self.sizes.len());
-            let oldest_of =
-                |&(size, name): &(usize, u64)| Some((self.buckets.get(&name)?.entries.front()?.position, size, name));
-            let oldest = self.sizes.range((share + 1, 0)..).filter_map(oldest_of).min();
-            // The newest write stays, however large it is.
-            let Some((_, size, name)) = oldest.filter(|(position, ..)| *position < self.last) else { break };
-            let Some(bucket) = self.buckets.get_mut(&name) else { break };
-            let kept = share.max(size.saturating_sub(self.bytes_max / EVICTED_PARTS + 1));
-            while bucket.bytes > kept
-                && bucket.entries.front().is_some_and(|oldest| oldest.position < self.last)
-                && let Some(oldest) = bucket.entries.pop_front()
-            {
-                bucket.evicted = Eviction { position: oldest.position, since_ms: oldest.at_ms + 1 };
-                bucket.bytes -= oldest.write.as_ref().bytes();
-            }
-            self.bytes -= size - bucket.bytes;
-            self.sizes.remove(&(size, name));
-            if bucket.bytes > 0 {
-                self.sizes.insert((bucket.bytes, name));
-            }
-            if bucket.entries.len() <= bucket.entries.capacity() / 4 {
-                bucket.entries.shrink_to_fit();
-            }
-        }
-        if self.buckets.len() - self.sizes.len() > EMPTY_BUCKETS_MAX {
-            let empty = self.buckets.values().filter(|bucket| bucket.bytes == 0);
-            self.forgotten = empty.map(|bucket| bucket.evicted).fold(self.forgotten, Ord::max);
-            self.buckets.retain(|_, bucket| bucket.bytes > 0);
-        }
+        self.history.push(bucket_hash(&write.record), Entry { position, at_ms, write: write.into() });
     }
 
     /// The next writes of a bucket, or of all. There may be writes of other buckets among them.
     pub fn read(&self, bucket: Option<&[u8]>, from: ReadFrom) -> Excerpt<T> {
-        let buckets: Vec<&BucketLog<T>> = match bucket {
-            Some(name) => self.buckets.get(&xxh3_64(name)).into_iter().collect(),
-            None => self.buckets.values().collect(),
-        };
-        let unlisted = (bucket.is_none() || buckets.is_empty()).then_some(self.forgotten);
-        let evicted = buckets.iter().map(|bucket| bucket.evicted).chain(unlisted).max().unwrap_or(self.forgotten);
+        let bucket = bucket.map(xxh3_64);
+        let evicted = self.history.last_eviction(bucket);
         let wanted = match from {
             ReadFrom::After(position) => position.min(self.last),
-            ReadFrom::Time(since_ms) => {
-                let firsts = buckets.iter().filter_map(|bucket| {
-                    bucket.entries.get(bucket.entries.partition_point(|entry| entry.at_ms < since_ms))
-                });
-                firsts.map(|entry| entry.position - 1).min().unwrap_or(self.last)
-            }
+            ReadFrom::Time(since_ms) => self.history.first_since(bucket, since_ms).map_or(self.last, |first| first - 1),
             ReadFrom::Now => self.last,
         };
         let from = wanted.max(evicted.position);
-        let head = |number: usize, at: usize| {
-            buckets[number].entries.get(at).map(|entry| Reverse((entry.position, number, at)))
-        };
-        let first =
-            |number: usize| head(number, buckets[number].entries.partition_point(|entry| entry.position <= from));
-        let mut heads: BinaryHeap<_> = (0..buckets.len()).filter_map(first).collect();
-        let mut writes = Vec::new();
-        while writes.len() < READ_MAX
-            && let Some(Reverse((position, number, at))) = heads.pop()
-        {
-            writes.push((position, buckets[number].entries[at].write.clone()));
-            heads.extend(head(number, at + 1));
-        }
-        let next = heads.peek().map_or(self.last, |Reverse((position, ..))| position - 1);
+        let entries = self.history.after(bucket, from, READ_MAX + 1);
+        let next = entries.get(READ_MAX).map_or(self.last, |unread| unread.position - 1);
+        let writes = entries.iter().take(READ_MAX).map(|entry| (entry.position, entry.write.clone())).collect();
         let announcement = self.announcements.newest();
         Excerpt {
             log: self.id,
@@ -577,9 +481,9 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Appends the log to `bytes`, for [`Self::decode`]. The format has no checksum of its own.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
-        let Eviction { position, since_ms } = self.forgotten;
-        put_numbers(bytes, [self.id, self.last, position, since_ms, self.buckets.len() as u64]);
-        for (name, BucketLog { entries, evicted, .. }) in &self.buckets {
+        let Eviction { position, since_ms } = self.history.forgotten();
+        put_numbers(bytes, [self.id, self.last, position, since_ms, self.history.buckets().len() as u64]);
+        for BucketLog { name, entries, evicted, .. } in self.history.buckets() {
             put_numbers(bytes, [*name, evicted.position, evicted.since_ms, entries.len() as u64]);
             for Entry { position, at_ms, write } in entries {
                 let LoggedWrite { store_key, record, .. } = write.as_ref();
@@ -597,10 +501,11 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
     /// The log that was encoded, cut to `bytes_max`; `None` if the bytes are malformed.
     pub fn decode(mut bytes: &[u8], bytes_max: usize) -> Option<Self> {
         let [id, last, position, since_ms, buckets] = take_numbers(&mut bytes)?;
-        let mut log = Self { last, forgotten: Eviction { position, since_ms }, ..Self::new(id, bytes_max, true, 0) };
+        let history = History::new(bytes_max, Eviction { position, since_ms });
+        let mut log = Self { last, history, ..Self::new(id, bytes_max, true, 0) };
         for _ in 0..buckets {
             let [name, position, since_ms, entries] = take_numbers(&mut bytes)?;
-            log.buckets.insert(name, BucketLog::new(Eviction { position, since_ms }));
+            log.history.restore_bucket(name, Eviction { position, since_ms });
             for _ in 0..entries {
                 let [position, at_ms, flags, length] = take_numbers(&mut bytes)?;
                 let (store_key, rest) = bytes.split_first_chunk()?;
@@ -616,15 +521,14 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         if let Some([position, at_ms]) = take_numbers(&mut bytes) {
             log.announcements = Pending::up_to(Announcement { position, at_ms });
         }
-        log.evict();
+        log.history.finish_restoring();
+        log.history.evict(last);
         bytes.is_empty().then_some(log)
     }
 }
 
-impl<T> BucketLog<T> {
-    fn new(evicted: Eviction) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, evicted }
-    }
+fn bucket_hash(record: &[u8]) -> u64 {
+    xxh3_64(record::bucket(record).unwrap_or_default())
 }
 
 /// The part of an object's context that covers none of its versions.

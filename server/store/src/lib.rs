@@ -92,7 +92,7 @@ pub use index::ranking::Ranked;
 pub use limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX};
 pub use lmdb::space::Pressure;
 pub use recent_reads::RecentReads;
-pub use recent_writes::{RecentWrite, RecentWrites};
+pub use recent_writes::{RecentWrite, RecentWrites, Subscription, WatchedKeys};
 pub use scrub::{full::ScrubReport, incremental::ScrubStep, progress::ScrubProgress};
 pub use shard::view_feed::ViewFeed;
 

@@ -3,6 +3,8 @@
 //! The log is in memory. Closing the store saves it to a file, and the next start continues it, so that a graceful
 //! restart leaves no gap. After a crash there is no file, and a new log begins.
 
+mod waiters;
+
 use std::{
     fs,
     io::{self, Write},
@@ -22,9 +24,10 @@ use dynamo::{
     },
 };
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use self::waiters::WatchedKeys;
+use self::waiters::{Waiter, Waiters};
 use crate::{disk::filesystem, error::OpenError, wall_clock::wall_ms};
 
 /// Name of the file in the store's folder that holds the saved log: the encoded log, then its checksum.
@@ -42,9 +45,37 @@ pub struct RecentWrite(Arc<(LoggedWrite, OnceLock<Option<StoredChange>>)>);
 pub struct RecentWrites {
     bytes_max: usize,
     log: Mutex<WriteLog<RecentWrite>>,
-    newest: watch::Sender<u64>,
+    /// Locked after `log`, if both are.
+    waiters: Mutex<Waiters>,
     /// The log's start time by the monotonic clock and by the system clock.
     unconfirmed_start: Mutex<Option<(Instant, u64)>>,
+}
+
+/// Waits for the next write of some keys. Other writes cost it nothing.
+#[derive(Debug)]
+pub struct Subscription<'r> {
+    recent: &'r RecentWrites,
+    waiter: Arc<Waiter>,
+}
+
+impl Subscription<'_> {
+    /// Returns once one of its keys has been written.
+    pub async fn written(&self) {
+        self.waiter.wake.notified().await;
+    }
+
+    /// The position up to which none of its keys has been written since it began. A reader can skip to there, even if
+    /// the writes in between were evicted.
+    pub fn quiet_until(&self) -> u64 {
+        let log = self.recent.log.lock();
+        self.waiter.first.get().map_or(log.last(), |first| first - 1)
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        self.recent.waiters.lock().remove(&self.waiter);
+    }
 }
 
 impl RecentWrite {
@@ -76,7 +107,7 @@ impl RecentWrites {
         Self {
             bytes_max,
             log: Mutex::new(WriteLog::new(id, bytes_max, is_first, now_ms)),
-            newest: watch::Sender::new(0),
+            waiters: Mutex::default(),
             unconfirmed_start: Mutex::new(Some((Instant::now(), now_ms))),
         }
     }
@@ -138,9 +169,9 @@ impl RecentWrites {
         self.log.lock().id()
     }
 
-    /// Changes whenever something was stored.
-    pub fn newest(&self) -> watch::Receiver<u64> {
-        self.newest.subscribe()
+    /// To be called before the log is read, so that each write is either read or noticed.
+    pub fn subscribe(&self, keys: WatchedKeys) -> Subscription<'_> {
+        Subscription { recent: self, waiter: self.waiters.lock().add(keys) }
     }
 
     /// Adds what an operation on records has written to `writes`.
@@ -167,17 +198,15 @@ impl RecentWrites {
             return;
         }
         let (now_ms, mut log) = (wall_ms(), self.log.lock());
-        let before = log.last();
+        let (mut waiters, mut woken) = (self.waiters.lock(), Vec::new());
         for write in written {
             if log.accepts(&write, now_ms) {
+                waiters.take(&write, log.last() + 1, &mut woken);
                 log.append(write, now_ms);
             }
         }
-        let newest = log.last();
-        drop(log);
-        if newest > before {
-            self.newest.send_replace(newest);
-        }
+        drop((waiters, log));
+        woken.iter().for_each(|waiter| waiter.wake.notify_one());
     }
 
     /// See [`WriteLog::announce`]. It wakes no reader: after a gap, a watch reads all logs again anyway.
@@ -211,7 +240,73 @@ fn checksum(content: &[u8], positions: impl Iterator<Item = u64>) -> [u8; 8] {
 mod tests {
     use std::{fs, path::Path};
 
-    use super::{FILE, RecentWrites};
+    use bytes::Bytes;
+    use dynamo::{
+        hlc,
+        ident::OpId,
+        layout::View,
+        operation::Address,
+        random::Random,
+        record,
+        replica::{MergeKind, MergeReport, ReplicaReply, WriteOperation},
+        segment::Segment,
+        version::{Actor, Content, Dot, Object, Version},
+    };
+
+    use super::{FILE, LoggedWrite, ReadFrom, RecentWrites, WatchedKeys};
+
+    fn written(log: &RecentWrites, address: &Address) -> Vec<LoggedWrite> {
+        let (mut object, mut writes) = (Object::new(), Vec::new());
+        let (dot, clock) = (Dot { actor: Actor(1), seq: 1 }, hlc::clock_of(1));
+        object.add(Version { dot, op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
+        let (view, record) = (View { bits: 0, prefix: 0, lo: 1, hi: 1 }, record::encode(address, &object).into());
+        let merge = WriteOperation::Merge { view, store_key: address.store_key, record, kind: MergeKind::Write };
+        log.written(&merge, &ReplicaReply::Stored, &MergeReport::default(), &mut writes);
+        writes
+    }
+
+    #[test]
+    fn a_write_wakes_exactly_the_subscriptions_of_its_key() {
+        let (log, mut random, mut woken) = (RecentWrites::new(1, 1_000, true), Random::new(1), 0);
+        let word = |random: &mut Random, least: u64| -> Bytes {
+            (0..least + random.below(4)).map(|_| *random.choose(b"ab")).collect()
+        };
+        for position in 1..200 {
+            let group = (random.below(3) == 0).then(|| word(&mut random, 1));
+            let address = Address::named("one", group.as_deref(), word(&mut random, 1));
+            let keys = |_| WatchedKeys {
+                bucket: random.choose(&[None, Some(address.bucket.clone()), Some("two".into())]).clone(),
+                prefix: word(&mut random, 0),
+                segment: *random.choose(&[Segment::WHOLE, Segment::new(1, 2).unwrap()]),
+            };
+            let subscriptions: Vec<_> = (0..30).map(keys).map(|keys| (log.subscribe(keys.clone()), keys)).collect();
+            let writes = written(&log, &address);
+            log.append(writes.clone());
+            for (subscription, keys) in subscriptions {
+                let is_wanted = keys.contains(&writes[0]);
+                assert_eq!(std::pin::pin!(subscription.waiter.wake.notified()).enable(), is_wanted, "{keys:?}");
+                assert_eq!(subscription.quiet_until(), position - u64::from(is_wanted));
+                woken += usize::from(is_wanted);
+            }
+            assert!(log.waiters.lock().is_empty());
+        }
+        assert!((500..2_500).contains(&woken), "{woken}");
+    }
+
+    #[test]
+    fn a_subscription_skips_evicted_writes_of_other_keys_but_none_of_its_own() {
+        let log = RecentWrites::new(1, 1_000, true);
+        let put = |key: &'static str| log.append(written(&log, &Address::new("inbox".into(), key.into())));
+        let keys = WatchedKeys { bucket: Some("inbox".into()), prefix: "ann/".into(), ..WatchedKeys::default() };
+        let subscription = log.subscribe(keys);
+        let resumed = || log.read(Some(b"inbox"), ReadFrom::After(subscription.quiet_until()));
+        (0..100).for_each(|_| put("bob/1"));
+        assert_eq!((subscription.quiet_until(), resumed().from, resumed().writes.len()), (100, 100, 0));
+        ["ann/1", "ann/2"].into_iter().for_each(put);
+        assert_eq!((subscription.quiet_until(), resumed().from, resumed().writes.len()), (100, 100, 2));
+        (0..100).for_each(|_| put("bob/1"));
+        assert!(subscription.quiet_until() == 100 && resumed().from > 102, "a gap");
+    }
 
     /// The id of the log after a start at these positions: 7 is the saved one, 8 a new one.
     fn id_after_start(folder: &Path, positions: [u64; 2]) -> u64 {

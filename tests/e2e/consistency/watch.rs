@@ -248,3 +248,26 @@ fn a_token_survives_a_graceful_restart_and_a_busy_bucket_and_resync_recovers_fro
     let lines: Vec<&str> = printed.lines().collect();
     assert!(matches!(lines[..], ["reset", _, _, "synced"]), "{printed}");
 }
+
+#[test]
+fn idle_watches_have_no_gap_after_the_writes_of_other_keys_were_evicted() {
+    let cluster = Cluster::start_with(&Options { nodes: 1, ..Options::default() }.set(&["watch_bytes=131072"]));
+    run(async {
+        let inbox = client(&cluster).await.bucket("inbox");
+        let mut watches = ["ann/", "ann/1", "bob/"].map(|prefix| inbox.watch().prefix(prefix));
+        for watch in &mut watches {
+            watch.start().await.unwrap();
+        }
+        // Three times what the log holds, for longer than a node holds a poll.
+        for number in 0..300 {
+            inbox.put(format!("anna/{number}"), vec![0_u8; 1_000]).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        for key in ["ann/2", "ann/1", "bob/1"] {
+            inbox.put(key, "mail").await.unwrap();
+        }
+        for (watch, keys) in watches.iter_mut().zip([&["ann/2", "ann/1"][..], &["ann/1"], &["bob/1"]]) {
+            assert_eq!(next_names(watch, keys.len()).await, keys);
+        }
+    });
+}

@@ -4,7 +4,7 @@ use alloc::{format, string::String, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{EMPTY_BUCKETS_MAX, LATE_MS, LoggedWrite, READ_MAX, ReadFrom, WriteLog};
+use super::{LATE_MS, LoggedWrite, READ_MAX, ReadFrom, WriteLog};
 use crate::{
     hlc,
     ident::{OpId, OpTag, WriteId},
@@ -79,18 +79,6 @@ fn a_long_log_is_read_in_parts() {
 }
 
 #[test]
-fn a_bucket_that_was_forgotten_still_shows_its_gap() {
-    let mut log = Log::new(7, 1, true, NOW_MS);
-    // The newest write is never evicted, so another one follows each.
-    for number in 0..2 * EMPTY_BUCKETS_MAX + 10 {
-        log.append(write(&format!("b{number:05}"), "long key"), NOW_MS);
-        log.append(write("s", "k"), NOW_MS);
-    }
-    assert!(log.buckets.len() <= EMPTY_BUCKETS_MAX + 4);
-    assert!(log.read(Some(b"b00000".as_slice()), ReadFrom::After(0)).from > 0);
-}
-
-#[test]
 fn a_log_after_a_crash_begins_with_a_gap() {
     assert_eq!(Log::new(7, 1_000, false, NOW_MS).read(None, ReadFrom::After(0)).from, 1);
 }
@@ -118,9 +106,9 @@ fn a_notice_names_the_operation_of_its_write_and_survives_a_restart() {
     log.encode(&mut saved);
     let (position, loaded) =
         Log::decode(&saved, 1 << 20).unwrap().read(Some(b"b"), ReadFrom::After(0)).writes.remove(0);
-    let notice = loaded.notice(position, |_, key| key == b"k").unwrap();
+    let notice = loaded.notice(position).unwrap();
     assert_eq!(notice.operation, write.change().unwrap().operation());
-    assert_eq!((loaded.change(), loaded.notice(position, |_, _| false)), (None, None));
+    assert_eq!((loaded.change(), write.notice(position)), (None, None));
 }
 
 #[test]
@@ -145,14 +133,14 @@ fn a_rebuild_is_logged_like_a_repair() {
 
 #[test]
 fn a_log_survives_its_encoding() {
-    let (log, mut bytes) = (log_of(&["qa", "xb", "xc", "xd", "xe"]), Vec::new());
+    let (log, mut bytes) = (log_of(&["qa", "xb", "xc", "yd", "xe"]), Vec::new());
     log.encode(&mut bytes);
-    let decoded = Log::decode(&bytes, log.bytes_max).unwrap();
+    let decoded = Log::decode(&bytes, usize::MAX).unwrap();
     assert_eq!(decoded.id(), log.id());
     for bucket in [None, Some("q"), Some("x")] {
         assert_eq!(keys(&decoded, bucket, ReadFrom::After(0)), keys(&log, bucket, ReadFrom::After(0)));
     }
-    assert!((0..bytes.len()).all(|length| Log::decode(&bytes[..length], log.bytes_max).is_none()));
+    assert!((0..bytes.len()).all(|length| Log::decode(&bytes[..length], usize::MAX).is_none()));
 }
 
 #[test]

@@ -3,9 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use control::ClusterState;
 use dynamo::{
-    ident::{is_items_name, user_key},
+    ident::is_items_name,
     layout::{Member, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},
     replica::Refusal,
@@ -16,7 +17,7 @@ use dynamo::{
     },
 };
 use schema::convert::{CHANGES_BYTES_MAX, ChangesPage, ChangesRequest, StoredChange};
-use store::RecentWrite;
+use store::{RecentWrite, Subscription, WatchedKeys};
 use tokio::{
     sync::watch::Receiver,
     task::yield_now,
@@ -33,7 +34,12 @@ const LEAVING_WAIT_MS: u32 = 50;
 /// Returns a reader's next changes. The page is empty only if the wait has timed out or the ring has changed.
 pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
     let (recent, bucket) = (node.store.recent_writes(), asked.bucket.as_deref().map(str::as_bytes));
-    let (mut newest, mut rings) = (recent.newest(), node.membership.changes());
+    let keys = WatchedKeys {
+        bucket: bucket.map(Bytes::copy_from_slice),
+        prefix: asked.prefix.clone(),
+        segment: asked.segment,
+    };
+    let mut rings = node.membership.changes();
     let known = Arc::clone(&rings.borrow_and_update());
     let me = known.me.and_then(|me| known.layout().member(me));
     let is_leaving = me.is_some_and(|member| member.state == MemberState::Leaving);
@@ -46,8 +52,9 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     let is_rebalanced = !asked.segment.is_whole() && is_rebalanced(node, &known, asked.segment);
     // Where the reply begins, and up to where the log was read.
     let (mut begin, mut reached) = (None, 0);
+    let mut may_wait = wait_ms > 0;
     loop {
-        newest.borrow_and_update();
+        let subscription = may_wait.then(|| recent.subscribe(keys.clone()));
         // Take the counts before reading the log, so that the log contains every local write that is counted as
         // finished.
         let (writes_begun, writes_ended) = node.writes_in_flight.counts(bucket);
@@ -72,22 +79,30 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             highest_clock,
             ..Page::default()
         };
-        fill(&mut page, &writes, asked)?;
+        fill(&mut page, &writes, &keys, asked.with_groups)?;
         page.changes.retain(|change| watch::is_served(change, role.is_primary));
         let is_wanted =
             !page.changes.is_empty() || !page.notices.is_empty() || asked.log != log || page.from > asked.after;
-        (from, reached) = (ReadFrom::After(page.next), page.next);
-        if is_wanted || (page.next >= last && !is_appended(&mut newest, &mut rings, until).await) {
+        if is_wanted || (page.next >= last && !may_wait) {
             let rebalanced_epoch = if is_rebalanced { known.layout().epoch } else { 0 };
             return Ok(ChangesPage { page, since_ms, rebalanced_epoch });
         }
-        // A reader who is far behind does not hold up the others.
-        yield_now().await;
+        reached = page.next;
+        match subscription.filter(|_| reached >= last) {
+            // The log is read once more even after a timeout, so that the reader's position keeps up with eviction.
+            Some(subscription) => {
+                may_wait = is_written(&subscription, &mut rings, until).await;
+                reached = reached.max(subscription.quiet_until());
+            }
+            // A reader who is far behind does not hold up the others.
+            None => yield_now().await,
+        }
+        from = ReadFrom::After(reached);
     }
 }
 
-/// Waits for another write, until the deadline or a change of the ring, of which the reader has to learn.
-async fn is_appended(newest: &mut Receiver<u64>, rings: &mut Receiver<Arc<RingSnapshot>>, until: Instant) -> bool {
+/// Waits for a write of the watched keys, until the deadline or a change of the ring, of which the reader has to learn.
+async fn is_written(subscription: &Subscription<'_>, rings: &mut Receiver<Arc<RingSnapshot>>, until: Instant) -> bool {
     if Instant::now() >= until {
         return false;
     }
@@ -95,7 +110,7 @@ async fn is_appended(newest: &mut Receiver<u64>, rings: &mut Receiver<Arc<RingSn
         biased;
         () = sleep_until(until) => false,
         _ = rings.changed() => false,
-        changed = newest.changed() => changed.is_ok(),
+        () = subscription.written() => true,
     }
 }
 
@@ -138,19 +153,12 @@ pub(crate) fn check(watch_bytes: u64) -> Result<(), Failure> {
 }
 
 /// Adds the writes that match, and ends the page early if they exceed the size of a reply.
-fn fill(page: &mut Page, writes: &[(u64, RecentWrite)], asked: &ChangesRequest) -> Result<(), Failure> {
-    let matches = |bucket: &[u8], key: &[u8]| {
-        let has_prefix = match &asked.bucket {
-            Some(name) => name.as_bytes() == bucket && key.starts_with(&asked.prefix),
-            None => user_key(bucket, key).starts_with(&asked.prefix),
-        };
-        has_prefix && asked.segment.contains_key(bucket, key)
-    };
+fn fill(page: &mut Page, writes: &[(u64, RecentWrite)], keys: &WatchedKeys, with_groups: bool) -> Result<(), Failure> {
     let mut bytes = 0;
-    for (position, write) in writes {
-        page.notices.extend(write.as_ref().notice(*position, matches));
-        let Some(change) = write.change().filter(|it| matches(&it.bucket, &it.key)) else { continue };
-        if asked.bucket.is_none() && !asked.with_groups && is_items_name(&change.bucket) {
+    for (position, write) in writes.iter().filter(|(_, write)| keys.contains(write.as_ref())) {
+        page.notices.extend(write.as_ref().notice(*position));
+        let Some(change) = write.change() else { continue };
+        if keys.bucket.is_none() && !with_groups && is_items_name(&change.bucket) {
             return Err(needs_groups("watch"));
         }
         bytes += change.bytes();

@@ -222,7 +222,7 @@ impl World {
         let (wall_ms, watches) = (self.nodes[node].wall_ms(self.now_us), &mut self.watches);
         let Some(log) = watches.logs.get_mut(&node) else { return };
         for write in writes {
-            if let Some(notice) = write.notice(log.last() + 1, |_, _| true) {
+            if let Some(notice) = write.notice(log.last() + 1) {
                 self.trace.line(self.now_us, || format!("n{node} logs {notice:x?}"));
                 log.append(write, wall_ms);
                 continue;
@@ -488,7 +488,7 @@ impl World {
             replicated_since: watch::replicated_since(&state.ring),
             announcement: excerpt.announcement,
             highest_clock: excerpt.highest_clock,
-            notices: excerpt.writes.iter().filter_map(|(at, write)| write.notice(*at, |_, _| true)).collect(),
+            notices: excerpt.writes.iter().filter_map(|(at, write)| write.notice(*at)).collect(),
             changes: excerpt.writes.iter().filter_map(change).filter(is_served).collect(),
         }
     }
