@@ -25,6 +25,7 @@ use dynamo::{
     record,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tokio::sync::watch;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
@@ -56,6 +57,10 @@ pub(crate) struct FeedLogs {
     /// True if the retention settings have changed and the writer has not applied them yet.
     pub(crate) is_outdated: AtomicBool,
 }
+
+/// Wakes the readers of a log when it changes in any shard, and none of another log.
+#[derive(Default)]
+pub(crate) struct FeedSignals(Mutex<BTreeMap<Vec<u8>, watch::Sender<()>>>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
@@ -122,14 +127,31 @@ impl FeedLogs {
     }
 
     /// To be called after their commit, and before it is acknowledged.
-    pub(crate) fn publish(&self, committed: Heads) {
+    pub(crate) fn publish(&self, committed: &Heads) {
         let mut heads = self.heads.write();
         for (name, head) in committed {
             match head.is_needed() {
-                true => heads.insert(name, head),
-                false => heads.remove(&name),
+                true => heads.insert(name.clone(), *head),
+                false => heads.remove(name),
             };
         }
+    }
+}
+
+impl FeedSignals {
+    /// `choose_log` runs under the lock, so that a change of the settings which it reads can't be missed.
+    pub(crate) fn subscribe<'n>(&self, choose_log: impl FnOnce() -> &'n str) -> watch::Receiver<()> {
+        self.0.lock().entry(choose_log().into()).or_default().subscribe()
+    }
+
+    pub(crate) fn notify(&self, changed: &Heads) {
+        let signals = self.0.lock();
+        changed.keys().filter_map(|name| signals.get(name)).for_each(|signal| signal.send_replace(()));
+    }
+
+    /// Wakes all readers, because their buckets may now have other logs.
+    pub(crate) fn close_all(&self) {
+        self.0.lock().clear();
     }
 }
 

@@ -21,7 +21,7 @@ use crate::{membership::RingSnapshot, range_reads::FOR_CLIENTS, worker::NodePart
 const SCAN_TIME: Duration = Duration::from_millis(2);
 
 pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Page, Failure> {
-    let (mut logs, mut rings) = (node.store.feed_changes(), node.membership.changes());
+    let mut rings = node.membership.changes();
     let known = Arc::clone(&rings.borrow_and_update());
     let (layout, segment) = (known.layout(), asked.segment);
     let until = Instant::now() + Duration::from_millis(asked.wait_ms.into());
@@ -44,7 +44,7 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
             }
             break page;
         }
-        let request = asked.clone();
+        let (mut log, request) = (node.store.feed_changes(&asked.bucket), asked.clone());
         let page = FOR_CLIENTS.read(&node.store, move |store| store.read_feed(&request)).await??;
         if !page.entries.is_empty() || page.gap.is_some() || page.next != page.end || Instant::now() >= until {
             break page;
@@ -52,7 +52,7 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
         tokio::select! {
             () = sleep_until(until) => break page,
             _ = rings.changed() => break page,
-            Ok(()) = logs.changed() => asked.after = page.next,
+            _ = log.changed() => asked.after = page.next,
         }
     };
     let history = log::history(&known.ring, segment, asked.since_epoch);

@@ -41,6 +41,7 @@ impl Store {
             shard.feed_logs.is_outdated.store(true, Ordering::Release);
             shard.queue.wake();
         }
+        self.feed_signals.close_all();
     }
 
     /// The longest retention of any log.
@@ -53,9 +54,9 @@ impl Store {
         self.shards().map(|shard| shard.feed_logs.heads.read().values().map(|head| head.bytes).sum::<u64>()).sum()
     }
 
-    /// Returns a receiver that is notified whenever a log changes.
-    pub fn feed_changes(&self) -> watch::Receiver<()> {
-        self.feed_changed.subscribe()
+    /// Returns a receiver that is notified when the log with a bucket's changes does, and closed when the logs are set.
+    pub fn feed_changes(&self, bucket: &str) -> watch::Receiver<()> {
+        self.feed_signals.subscribe(|| self.log_name(bucket).unwrap_or(ALL_BUCKETS))
     }
 
     /// Reads one page of log entries and their positions. The log includes every change that was acknowledged before
@@ -129,10 +130,15 @@ impl Store {
         Ok(page)
     }
 
-    /// The name of the log that has a bucket's changes, and its head in each shard.
+    /// The name of the log that has a bucket's changes.
+    fn log_name<'n>(&self, bucket: &'n str) -> Option<&'n str> {
+        let wanted = self.shard(0).feed_logs.retentions_ms.lock();
+        [bucket, ALL_BUCKETS].into_iter().find(|name| wanted.contains_key(*name))
+    }
+
+    /// That name, and the log's head in each shard.
     fn feed_heads<'n>(&self, bucket: &'n str) -> Result<(&'n str, Vec<ShardHeads>), Failure> {
-        let is_wanted = |name: &&str| self.shard(0).feed_logs.retentions_ms.lock().contains_key(*name);
-        let Some(name) = [bucket, ALL_BUCKETS].into_iter().find(is_wanted) else {
+        let Some(name) = self.log_name(bucket) else {
             let message = format!(
                 "the change feed of bucket {bucket} is not enabled; nothing was read. Enable it with the bucket option \
                  `feed`, as in `quorate bucket set {bucket} --feed 1d`"

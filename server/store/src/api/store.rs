@@ -22,6 +22,7 @@ use crate::{
     directory::{Directory, METADATA_KNOWN_PEERS, read_identity},
     disk::{ballast::with_ballast_released, filesystem},
     error::{self, OpenError},
+    feed::FeedSignals,
     format::partitioning::shard_of,
     group_commit::{
         completion::{Completion, CompletionQueue, Progress},
@@ -52,7 +53,7 @@ pub struct Store {
     watchdog: Option<Watchdog>,
     hints: Hints,
     pub(super) feeds: Arc<ViewFeeds>,
-    pub(super) feed_changed: tokio::sync::watch::Sender<()>,
+    pub(super) feed_signals: Arc<FeedSignals>,
     recent: Arc<RecentWrites>,
     recent_reads: RecentReads,
     pub(super) scrub_progress: ScrubProgress,
@@ -95,7 +96,7 @@ impl Store {
             watchdog: None,
             hints,
             feeds,
-            feed_changed: Default::default(),
+            feed_signals: Arc::default(),
             recent,
             recent_reads: RecentReads::new(config.cache_bytes / RECENT_READS_DIVISOR),
             scrub_progress: ScrubProgress::load(&directory.data()),
@@ -139,7 +140,7 @@ impl Store {
                 Arc::clone(shard),
                 journal,
                 Arc::clone(&ballast),
-                store.feed_changed.clone(),
+                Arc::clone(&store.feed_signals),
             )?;
             store.writers.push(writer);
         }

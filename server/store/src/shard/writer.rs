@@ -20,7 +20,6 @@ use dynamo::{
     replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, SOFT_PERCENT, WriteOperation},
     version::Content,
 };
-use tokio::sync::watch;
 
 use super::{
     bucket_sizes::{BucketSizes, CountProgress},
@@ -31,7 +30,7 @@ use crate::{
     disk::ballast::Ballast,
     error,
     expiry::index::ExpiryEdit,
-    feed::Heads,
+    feed::{FeedSignals, Heads},
     format::{changeset::Changeset, partitioning::partition_id},
     group_commit::{polling::Polling, queue::Payload, replies::GroupReplies},
     lmdb::{
@@ -75,7 +74,7 @@ pub(super) struct Writer {
 pub(super) struct FeedState {
     /// Random for each start of the writer.
     pub(super) run: u64,
-    pub(super) changed: watch::Sender<()>,
+    pub(super) signals: Arc<FeedSignals>,
     pub(super) trimmed_at: Instant,
     /// Since then.
     pub(super) appended_bytes: u64,
@@ -87,8 +86,8 @@ type NumberedOperation = (usize, WriteOperation);
 impl FeedState {
     pub(super) fn publish(&self, shard: &Shard, heads: Heads) {
         if !heads.is_empty() {
-            shard.feed_logs.publish(heads);
-            self.changed.send_replace(());
+            shard.feed_logs.publish(&heads);
+            self.signals.notify(&heads);
         }
     }
 }

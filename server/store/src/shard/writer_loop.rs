@@ -11,7 +11,6 @@ use std::{
 
 use dynamo::replica::{Limits, Nonce, Replica, ReplicaReply, WriteOperation};
 use journal::Journal;
-use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -24,6 +23,7 @@ use crate::{
     config::StoreConfig,
     disk::{ballast::Ballast, filesystem},
     error::{self, OpenError},
+    feed::FeedSignals,
     group_commit::{
         polling::Polling,
         queue::{Group, GroupLimits, RowsRequest},
@@ -70,7 +70,7 @@ pub(crate) fn start(
     shard: Arc<Shard>,
     journal: Journal,
     ballast: Arc<Ballast>,
-    feed_changed: watch::Sender<()>,
+    signals: Arc<FeedSignals>,
 ) -> Result<JoinHandle<()>, OpenError> {
     let path = shard.tables.current().env.path().to_owned();
     let mut nonce = [0; 32];
@@ -98,7 +98,7 @@ pub(crate) fn start(
         fitting: GROUP_WRITES_MIN,
         group_bytes: 0,
         polling: Polling::new(config.busy_poll),
-        feed: FeedState { run: xxh3_64(&nonce), changed: feed_changed, trimmed_at: Instant::now(), appended_bytes: 0 },
+        feed: FeedState { run: xxh3_64(&nonce), signals, trimmed_at: Instant::now(), appended_bytes: 0 },
     };
 
     thread::Builder::new()

@@ -55,6 +55,16 @@ impl Fixture {
 }
 
 #[test]
+fn a_write_wakes_only_the_readers_of_the_logs_that_have_it() {
+    let node = Fixture::new().logging(&["default", "quiet", ALL_BUCKETS], DAY_MS);
+    let readers = ["default", "quiet", "without-own-log"].map(|bucket| node.store.feed_changes(bucket));
+    node.put(keys("default", 0..10), 0);
+    assert_eq!(readers.each_ref().map(|reader| reader.has_changed().unwrap()), [true, false, true]);
+    let _node = node.logging(&["without-own-log"], DAY_MS);
+    assert!(readers.iter().all(|reader| reader.has_changed().is_err()), "each has to choose its log again");
+}
+
+#[test]
 fn the_log_survives_a_crash_and_an_old_copy_rejects_later_positions() {
     let node = Fixture::new().logging(&["default"], DAY_MS);
     node.put(keys("default", 0..200), 0);
