@@ -52,7 +52,7 @@ impl Store {
     /// Sums [`Self::bucket_bytes`] over all buckets whose names start with `beginning`.
     pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
         let name = bucket_metadata_name(beginning.as_bytes());
-        self.shards().map(|shard| shard.bucket_bytes_from(&name)).sum()
+        self.shards().map(|shard| shard.bucket_bytes_from(&name, u64::MAX)).sum()
     }
 }
 

@@ -99,7 +99,7 @@ impl CountProgress {
 
 impl StoredSize {
     pub(super) fn encode(self, name: &str) -> Vec<u8> {
-        encode_metadata(name, &[self.bytes.to_le_bytes(), self.position.to_le_bytes()].concat())
+        encode_metadata(name, [self.bytes, self.position].map(u64::to_le_bytes).as_flattened())
     }
 
     fn known_bytes(name: &str, metadata_entry: &[u8]) -> Option<u64> {
@@ -114,11 +114,11 @@ impl StoredSize {
 }
 
 pub(crate) fn bucket_metadata_name(bucket: &[u8]) -> String {
-    format!("{PREFIX}{}", String::from_utf8_lossy(bucket))
+    [PREFIX, &String::from_utf8_lossy(bucket)].concat()
 }
 
 pub(super) fn entries_metadata_name(bucket: &[u8]) -> String {
-    format!("{ENTRIES_PREFIX}{}", String::from_utf8_lossy(bucket))
+    [ENTRIES_PREFIX, &String::from_utf8_lossy(bucket)].concat()
 }
 
 impl Shard {
@@ -136,10 +136,11 @@ impl Shard {
         StoredSize::known_bytes(name, &metadata_entry)
     }
 
-    pub(crate) fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
+    /// The sum of the sizes whose entries' names have this beginning. Stops adding once it exceeds `enough`.
+    pub(crate) fn bucket_bytes_from(&self, beginning: &str, enough: u64) -> Option<u64> {
         let mut sum = self.has_bucket_sizes.load(Ordering::Acquire).then_some(0);
         let mut add = |name: &[u8], metadata_entry: &[u8]| {
-            if sum.is_none() || !name.starts_with(beginning.as_bytes()) {
+            if sum.is_none_or(|sum| sum > enough) || !name.starts_with(beginning.as_bytes()) {
                 return ControlFlow::Break(());
             }
             let bytes = StoredSize::known_bytes(&String::from_utf8_lossy(name), metadata_entry);

@@ -226,8 +226,11 @@ impl Step<'_> {
             }
             Scope::Bucket(name) => {
                 let own = self.shard.bucket_bytes(&bucket_metadata_name(name));
-                let sizes = own.zip(self.shard.bucket_bytes_from(&bucket_metadata_name(b"")));
-                Ok(sizes.map_or(exists, |(own, all)| own * (BUCKET_SHARE >> u8::from(exists)) < all))
+                let is_small = own.and_then(|own| {
+                    let enough = own * (BUCKET_SHARE >> u8::from(exists));
+                    Some(self.shard.bucket_bytes_from(&bucket_metadata_name(b""), enough)? > enough)
+                });
+                Ok(is_small.unwrap_or(exists))
             }
             Scope::Cache(name) => {
                 let sizes = self.shard.entry_bytes(name).zip(self.shard.bucket_bytes(&bucket_metadata_name(name)));

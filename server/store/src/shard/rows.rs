@@ -274,12 +274,16 @@ impl<'e> ShardRows<'e> {
 
     /// Stores what buckets take after the changes, as of a position, in those of the sums that are current.
     pub(super) fn put_bucket_sizes(&mut self, position: u64) -> Result<(), ReadError> {
-        for (bucket, change) in std::mem::take(&mut self.sizes).0 {
-            if self.shard.has_bucket_sizes.load(Ordering::Relaxed) {
-                self.add_to_sum(&bucket_metadata_name(&bucket), change.bytes, position)?;
+        // One kind of sum after the other, so that the changeset gets their names in order and need not sort them.
+        let BucketSizes(sizes) = std::mem::take(&mut self.sizes);
+        if self.shard.has_bucket_sizes.load(Ordering::Relaxed) {
+            for (bucket, change) in &sizes {
+                self.add_to_sum(&bucket_metadata_name(bucket), change.bytes, position)?;
             }
-            if self.shard.has_entry_sizes.load(Ordering::Relaxed) {
-                self.add_to_sum(&entries_metadata_name(&bucket), change.entry_bytes, position)?;
+        }
+        if self.shard.has_entry_sizes.load(Ordering::Relaxed) {
+            for (bucket, change) in &sizes {
+                self.add_to_sum(&entries_metadata_name(bucket), change.entry_bytes, position)?;
             }
         }
         Ok(())
