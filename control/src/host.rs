@@ -175,6 +175,8 @@ pub trait Replica {
     fn tombstone_budget(&self, tombstone_bytes: u64) -> u64;
     /// In the order of their names.
     fn caches(&self) -> Vec<Cache>;
+    /// One of them, without measuring the others.
+    fn cache(&self, name: &str) -> Option<Cache>;
     /// Reads the claim on a bucket, if it has one.
     async fn claim(&self, bucket: &str, layout: &Layout) -> Result<Option<Claim>, Failure> {
         let address = Address::named(bucket, None, Bytes::from_static(CLAIM_KEY));

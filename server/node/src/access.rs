@@ -7,6 +7,7 @@ mod clients;
 mod delegation;
 mod full_buckets;
 mod pending;
+mod quota_index;
 mod rates;
 mod storage;
 
@@ -40,7 +41,7 @@ pub use self::{
 };
 use store::{OpenError, Store};
 
-use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
+use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, quota_index::QuotaIndex, rates::Rates};
 use crate::{
     config::Config,
     membership::{Membership, cluster_state::load_table},
@@ -84,6 +85,7 @@ pub struct Snapshot {
     has_rates: bool,
     /// Whether any user or bucket has a storage limit.
     limits_storage: bool,
+    quotas: QuotaIndex,
 }
 
 impl Snapshot {
@@ -92,7 +94,13 @@ impl Snapshot {
         let limits = || table.users().map(|(_, user)| user.limits).chain(of_buckets());
         let has_rates = limits().any(|limits| limits.has_rates());
         let limits_storage = limits().any(|limits| limits.stored_bytes > 0);
-        Arc::new(Self { is_open: table.is_open(), has_rates, limits_storage, table, version })
+        let quotas = QuotaIndex::new(&table);
+        Arc::new(Self { is_open: table.is_open(), has_rates, limits_storage, quotas, table, version })
+    }
+
+    /// The names of the buckets that evict, in order.
+    pub fn caches(&self) -> impl Iterator<Item = &str> {
+        self.quotas.caches.iter().map(String::as_str)
     }
 }
 

@@ -207,21 +207,24 @@ impl Replica for NodeHost {
         let is_full = |stored: &Stored| !stored.evicts && stored.bytes >= Some(stored.bytes_max / 100 * SOFT_PERCENT);
         let names = |all: Vec<Stored>| Vec::from_iter(all.into_iter().filter(is_full).map(|stored| stored.name));
         let (mut buckets, users) = (names(access.stored_by_buckets()), names(access.stored_by_users()));
-        for (_, user) in access.snapshot().table.users().filter(|(name, _)| users.iter().any(|full| full == name)) {
+        let snapshot = access.snapshot();
+        for user in users.iter().filter_map(|name| snapshot.table.user(name)) {
             buckets.extend(user.owned_once().map(str::to_owned));
         }
         buckets
     }
 
     fn caches(&self) -> Vec<Cache> {
-        let snapshot = self.node.access.snapshot();
-        let cache = |name: &str| Cache {
+        self.node.access.snapshot().caches().filter_map(|name| self.cache(name)).collect()
+    }
+
+    fn cache(&self, name: &str) -> Option<Cache> {
+        let table = &self.node.access.snapshot().table;
+        table.bucket_storage(name).evicts.then(|| Cache {
             name: name.to_owned(),
             size: self.node.store.cache_size(name),
-            bytes_max: snapshot.table.bucket_limits(name).stored_bytes,
-        };
-        let evicting = snapshot.table.bucket_storages().filter(|(_, storage)| storage.evicts);
-        evicting.map(|(name, _)| cache(name)).filter(|cache| cache.bytes_max > 0).collect()
+            bytes_max: table.bucket_limits(name).stored_bytes,
+        })
     }
 
     fn sync_partitions(&self, partitions: &[u32]) {

@@ -19,7 +19,7 @@ use dynamo::{
 };
 use parking_lot::Mutex;
 
-use super::Access;
+use super::{Access, Snapshot};
 use crate::membership::RingSnapshot;
 
 /// How long a quota check is cached. A bucket's result builds on the cached usage of the users who own it, so writes
@@ -102,7 +102,7 @@ impl Access {
                 let partition = layout.partition(&address.store_key.id());
                 if layout.owners(partition).any(|owner| Some(owner) == known.me)
                     && let Some(Refusal { failure, only_new_keys }) =
-                        self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name, reaping))
+                        self.full_buckets.refusals.get(&name, || self.refusal(&snapshot, &name, reaping))
                     && !(snapshot.table.bucket_storage(&name).evicts && deletes_version(action))
                     && (!(only_new_keys || adds_nothing(action))
                         || self.is_absent(address.store_key, layout.view(partition)))
@@ -120,12 +120,12 @@ impl Access {
         matches!(self.store.snapshot().read(&request), ReplicaReply::Absent)
     }
 
-    fn refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Refusal> {
-        let by_bucket = self.bucket_refusal(table, bucket, reaping);
+    fn refusal(&self, snapshot: &Snapshot, bucket: &str, reaping: &ReapState) -> Option<Refusal> {
+        let by_bucket = self.bucket_refusal(&snapshot.table, bucket, reaping);
         if by_bucket.as_ref().is_some_and(|refusal| !refusal.only_new_keys) {
             return by_bucket;
         }
-        self.owner_refusal(table, bucket).map(|failure| Refusal { failure, only_new_keys: false }).or(by_bucket)
+        self.owner_refusal(snapshot, bucket).map(|failure| Refusal { failure, only_new_keys: false }).or(by_bucket)
     }
 
     fn bucket_refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Refusal> {
@@ -159,8 +159,8 @@ impl Access {
         }
     }
 
-    fn owner_refusal(&self, table: &AccessTable, bucket: &str) -> Option<Failure> {
-        let mut owners = table.users().filter(|(_, user)| user.limits.stored_bytes > 0 && user.owns(bucket));
+    fn owner_refusal(&self, snapshot: &Snapshot, bucket: &str) -> Option<Failure> {
+        let mut owners = snapshot.quotas.owners(bucket).filter_map(|name| Some((name, snapshot.table.user(name)?)));
         let (name, owner) =
             owners.find(|(name, user)| self.owned_bytes(name, user) >= Some(user.limits.stored_bytes))?;
         let most = owner.limits.stored_bytes;
@@ -181,9 +181,8 @@ impl Access {
         self.full_buckets.owned_bytes.get(name, || {
             // The tombstones of a cache have their own limit, and must not fill its owner's other buckets.
             let snapshot = self.snapshot();
-            let caches =
-                snapshot.table.bucket_storages().filter(|(bucket, storage)| storage.evicts && user.owns(bucket));
-            let tombstones: u64 = caches.map(|(bucket, _)| self.store.cache_size(bucket).tombstone_bytes).sum();
+            let caches = snapshot.quotas.caches_of(user);
+            let tombstones: u64 = caches.map(|bucket| self.store.cache_size(bucket).tombstone_bytes).sum();
             Some(user.owned_once().map(stored).sum::<Option<u64>>()?.saturating_sub(tombstones))
         })
     }

@@ -154,6 +154,10 @@ impl Replica for NodeHost {
         self.world().caches(self.node)
     }
 
+    fn cache(&self, name: &str) -> Option<Cache> {
+        self.caches().into_iter().find(|cache| cache.name == name)
+    }
+
     fn full_buckets(&self) -> Vec<String> {
         Vec::from_iter(self.is_store_crowded().then(|| "*".to_owned()))
     }
