@@ -205,6 +205,7 @@ fn store<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed:
 /// everything until the last one. In between, the tables have only some of the changes, and readers need the overlay.
 fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, end: Position) -> heed::Result<()> {
     let (mut entries, mut left) = (changes.entries(), changes.len());
+    let fitting = entries_within(tables.part_bytes_max.load(Ordering::Relaxed), tables.current().mapping().page_bytes);
     tables.change_in_parts(|is_partial| {
         #[cfg(test)]
         let mut parts = 0..tables.parts_until_failure.load(Ordering::Relaxed);
@@ -217,7 +218,7 @@ fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, 
                 return Err(io::Error::from(io::ErrorKind::Interrupted).into());
             }
             let (is_shared, began) = (tables.is_shared.load(Ordering::Relaxed), Instant::now());
-            let length = part_entries(changes, is_shared);
+            let length = part_entries(changes, is_shared).min(fitting);
             left = left.saturating_sub(length);
             let has_position = left == 0;
             store_part(&*tables.current(), entries.by_ref().take(length), has_position.then_some(end))?;
@@ -232,6 +233,12 @@ fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, 
         }
         Ok(())
     })
+}
+
+/// How many entries a transaction may change with this much memory. In a large table each has a page of its own, which
+/// LMDB copies to the heap, and keeps there for later transactions.
+fn entries_within(memory_bytes: u64, page_bytes: usize) -> usize {
+    (usize::try_from(memory_bytes).unwrap_or(usize::MAX) / page_bytes).max(SHARED_PART_ENTRIES)
 }
 
 /// How many of the changes share a transaction.
@@ -337,9 +344,10 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         self
     }
 
-    /// Keeps the active overlay within this much memory.
+    /// Keeps the active overlay within this much memory, and likewise the pages of a checkpoint's transaction.
     pub(crate) fn with_memory(mut self, bytes: u64) -> Self {
         self.memory_bytes = bytes;
+        self.tables.part_bytes_max.store(bytes, Ordering::Relaxed);
         self.overlay_max = OverlayMax::of(u64::MAX, self.tables.overlays.cache_bytes_max()).within(bytes);
         self
     }

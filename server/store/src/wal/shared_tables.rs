@@ -37,6 +37,8 @@ pub(crate) struct SharedTables<T> {
     pub(super) is_closed: AtomicBool,
     /// True while latency-sensitive clients compete with bulk writers. A checkpoint then uses small transactions.
     pub(crate) is_shared: AtomicBool,
+    /// The memory for the pages that one transaction of a checkpoint changes.
+    pub(super) part_bytes_max: AtomicU64,
     /// How many entries the running checkpoint has not stored yet.
     pub(crate) entries_left: AtomicU64,
     /// After this many transactions the next checkpoint fails.
@@ -68,6 +70,7 @@ impl<T: Reopen> SharedTables<T> {
             is_recovering: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),
+            part_bytes_max: AtomicU64::new(u64::MAX),
             entries_left: AtomicU64::new(0),
             #[cfg(test)]
             parts_until_failure: std::sync::atomic::AtomicUsize::new(usize::MAX),

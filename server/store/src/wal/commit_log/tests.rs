@@ -353,6 +353,20 @@ fn a_shutdown_cancels_a_long_checkpoint_and_loses_nothing() {
 }
 
 #[test]
+fn a_checkpoint_changes_no_more_pages_at_once_than_fit_into_its_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, space) = large(directory.path());
+    let tables = log.tables.current();
+    let mut log = log.with_memory(100 * u64::from(tables.env.unnamed_database_stat().page_size));
+    let mut changes = Changeset::default();
+    (0..1_000_u16).for_each(|key| changes.put(RECORDS, key.to_be_bytes()[..].into(), Some(Bytes::from_static(b"v"))));
+    log.commit(changes).unwrap();
+    let before = tables.env.info().last_txn_id;
+    assert!(log.store_all(&space).is_ok());
+    assert_eq!((tables.env.info().last_txn_id - before, stored(&tables).len()), (10, 1_000));
+}
+
+#[test]
 fn checkpoints_are_urgent_in_a_nearly_full_store() {
     let directory = tempfile::tempdir().unwrap();
     let (mut log, _) = large(directory.path());
