@@ -11,13 +11,21 @@ from statistics import median
 from typing import Any, TypedDict
 
 import ycsb_chart
+from feature_costs.report import duration
 from ycsb_results import SYSTEMS, THROUGHPUT, Results, table, tail
 
 PAGES = ("README.md", "bench/README.md", "tests/sim/scale/README.md")
 CHART = "docs/images/ycsb.svg"
 BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
 PEERS = ("valkey", "etcd")
-CLIENTS = {"python": "Python", "asyncio": "Python, asyncio", "node": "Node"}
+INTERFACES = {
+    "rust": "Rust",
+    "python": "Python",
+    "node": "Node",
+    "http": "HTTP",
+    "command": "command",
+    "proxy": "proxy",
+}
 # In the order in which the simulation prints them.
 SCALE_TABLES = ("scale-skewed", "scale-uniform", "scale-planner", "scale-connections", "scale-gossip")
 # On a shared machine, a round's ratio is often off by this factor.
@@ -72,8 +80,8 @@ def body(name: str, result: Result) -> str:
             lines = failures(merged(result))
         case "stores":
             lines = stores(json.loads(result["output"]))
-        case "clients":
-            lines = clients(json.loads(result["output"]))
+        case "features":
+            lines = features(json.loads(result["output"]))
         case _:
             lines = ["```text", result["output"].rstrip(), "```"]
     return "\n".join(lines)
@@ -112,13 +120,15 @@ def stores(report: dict[str, Any]) -> list[str]:
     return table(["cluster", "operation", "in flight", "Quorate ops/s", "p50", *ratios, "fastest setups"], rows)
 
 
-def clients(report: dict[str, Any]) -> list[str]:
-    rows = []
+def features(report: dict[str, Any]) -> list[str]:
+    """A line for each case, in the order of their worst gaps."""
+    cells: dict[str, dict[str, str]] = {}
     for row in report["rows"]:
-        fastest = min((other for other in row["theirs"] if other["counts"]), key=lambda other: other["ratio"])
-        rows.append([CLIENTS[row["family"]], *our_cells(row), ratio(fastest["ratios"]), fastest["client"]])
-    header = ["client", "operation", "in flight", "Quorate ops/s", "p50", "Quorate / Redis", "fastest Redis client"]
-    return [*table(header, rows), "The runtimes are {python} and Node {node}.".format(**report["machine"])]
+        time, gap = duration(row["large"]["ours"]["wall_s"]), row["large"]["gap"]
+        cell = f"{time} ({gap:,.1f}\N{MULTIPLICATION SIGN})" if gap else time
+        cells.setdefault(row["case"], {})[row["interface"]] = f"**{cell}**" if row["is_superlinear"] else cell
+    rows = [[case, *(found.get(name, "") for name in INTERFACES)] for case, found in cells.items()]
+    return table(["time per call, and gap", *INTERFACES.values()], rows)
 
 
 def our_cells(row: dict[str, Any]) -> list[str]:

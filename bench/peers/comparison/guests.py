@@ -1,4 +1,4 @@
-"""What this comparison adds to that of the clients: Valkey, Cassandra, and the stores' own benchmark tools."""
+"""What is started or run in its own way: Valkey, Cassandra, and the stores' own benchmark tools."""
 
 from __future__ import annotations
 

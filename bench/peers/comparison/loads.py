@@ -27,7 +27,7 @@ def rows(guests: Collection[str] = ()) -> list[Row]:
     for (family, operation), depths in IN_FLIGHT.items():
         for depth in depths:
             theirs = [contender(name, family) for name in ("etcd", *guests)]
-            found.append(Row(family, operation, depth, contender("quorate", family), tuple(theirs), aim=1.0))
+            found.append(Row(family, operation, depth, contender("quorate", family), tuple(theirs)))
     return found
 
 

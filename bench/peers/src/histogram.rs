@@ -1,5 +1,5 @@
 //! A latency histogram, in the format that the benchmark workers of all languages report.
-//! `bench/sdk/comparison/histogram.py` merges these histograms.
+//! `bench/peers/comparison/histogram.py` merges these histograms.
 
 use std::time::Duration;
 

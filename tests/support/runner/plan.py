@@ -276,10 +276,11 @@ class Plan:
         seconds = str(max(1, round(3 * float(os.environ["QUORATE_PROOF"]))))
         yield Job("tests/fuzz with libFuzzer", ["tests/fuzz/run", "--light", seconds], Lane.CPU, is_long=True)
         # These show that every row of the benchmarks runs. They measure nothing.
-        sdk = ["bench/sdk/run", "--quick", "--debug"]
-        yield Job("bench/sdk, every row once", sdk, is_long=True, missing=self._no_python or self._no_node)
-        # It compiles a workspace of its own first.
         no_valkey = None if shutil.which("micromamba") else "needs micromamba to install Valkey"
+        features: list[str | Path] = ["bench/features", "--quick", "--build", self._built]
+        missing = self._no_python or self._no_node or no_valkey
+        yield Job("bench/features, every case once", features, is_long=True, missing=missing)
+        # It compiles a workspace of its own first.
         peers = ["bench/peers/run", "--quick", "--debug"]
         yield Job("bench/peers, every row once", peers, Lane.CARGO, is_long=True, missing=no_valkey)
         ycsb = ["bench/peers/ycsb", "--quick", "--debug", "--systems", "quorate", "valkey", "etcd"]

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import statistics
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -67,7 +67,7 @@ class Outcome:
     @property
     def strongest(self) -> Figures:
         """The fastest of those that our client is compared with."""
-        return min((theirs for theirs in self.theirs if theirs.contender.counts), key=self.ratio)
+        return min(self.theirs, key=self.ratio)
 
 
 class Field:
@@ -108,16 +108,6 @@ class Field:
                 stack.callback(server.stop)
             for worker in self.workers.values():
                 stack.callback(worker.stop)
-
-
-@contextlib.contextmanager
-def field_of(environment: Programs, workload: Workload, scratch: Path, most: int) -> Iterator[Field]:
-    """Stops all stores and workers at the end, also after an error."""
-    started = Field(environment, workload, scratch, most)
-    try:
-        yield started
-    finally:
-        started.stop()
 
 
 def measure(started: Field, rows: Sequence[Row], rounds: int, seconds: float, done: Callable[[Outcome], None]) -> list[Outcome]:

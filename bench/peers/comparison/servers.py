@@ -1,5 +1,5 @@
-"""The stores under comparison: Redis, Redis that syncs every write, etcd, and Quorate, of one or several nodes, each with its data in the
-scratch folder and free ports of the loopback interface. They end with this process, however it ends.
+"""Starts etcd and Quorate, of one or several nodes, each with its data in the scratch folder and free ports of the loopback interface.
+They end with this process, however it ends.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cases import Store
-from environment import BuildError, valkey
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 30.0
@@ -82,9 +81,7 @@ def start(store: Store, folder: Path, quorate: Path) -> Server:
         data = folder / str(attempt)
         data.mkdir()
         ports = free_ports(2 * nodes)
-        if kind == "redis":
-            commands = [redis_command(ports[0], data, synced=store == "redis-always")]
-        elif kind == "etcd":
+        if kind == "etcd":
             commands = etcd_commands(ports[:nodes], ports[nodes:], data)
         else:
             commands = quorate_commands(quorate, ports[:nodes], data)
@@ -108,22 +105,6 @@ def spawn(command: list[str], folder: Path, log: Path) -> subprocess.Popen[bytes
         return subprocess.Popen(
             command, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output, preexec_fn=end_with_parent
         )
-
-
-def redis_program() -> str:
-    """Current Valkey, or Redis where that can't be installed. The report names the version."""
-    try:
-        return str(valkey("valkey-server"))
-    except BuildError as error:
-        if program := shutil.which("redis-server"):
-            return program
-        raise ServerError(str(error)) from error
-
-
-def redis_command(port: int, folder: Path, *, synced: bool) -> list[str]:
-    """Valkey with its default settings, except for its address and its folder."""
-    command = [redis_program(), "--port", str(port), "--bind", HOST, "--dir", str(folder)]
-    return [*command, "--appendonly", "yes", "--appendfsync", "always"] if synced else command
 
 
 def etcd_commands(ports: Sequence[int], peer_ports: Sequence[int], folder: Path) -> list[list[str]]:

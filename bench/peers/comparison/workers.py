@@ -71,7 +71,7 @@ class Worker:
                 env=environment.worker_variables(),
                 preexec_fn=end_with_parent,
             )
-        opening = {"client": client.name, "hiredis": client.hiredis, "endpoint": endpoint, "most": most, **vars(workload)}
+        opening = {"client": client.name, "endpoint": endpoint, "most": most, **vars(workload)}
         self.answer(opening, 0)
 
     def load(self) -> None:
