@@ -27,6 +27,6 @@ pub use self::{
 /// Never returns. Scans may block on the disk, so this needs a thread of its own.
 pub async fn run(host: &impl Host) {
     let leftovers = join(leftovers::sync_leftovers(host), registers::settle_after_audits(host));
-    join5(jobs::run_jobs(host), jobs::strip_when_needed(host), leader::lead(host), leftovers, eviction::evict(host))
-        .await;
+    let space = join(jobs::watch_space(host), jobs::strip_when_needed(host));
+    join5(jobs::run_jobs(host), space, leader::lead(host), leftovers, eviction::evict(host)).await;
 }

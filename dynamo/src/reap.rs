@@ -167,6 +167,9 @@ pub trait Task {
 
     /// `answers` is empty at the start and after [`Next::Wait`].
     fn next(&mut self, answers: Vec<Answer>) -> Next<Self::Output>;
+
+    /// Whether the node is short of space, so that freeing it matters more than clients' latency.
+    fn set_urgent(&mut self, _is_urgent: bool) {}
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

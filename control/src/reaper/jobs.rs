@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use dynamo::{
     layout::Layout,
     operation::Failure,
-    reap::{Job, JobResult, Strip, Ticket},
+    reap::{Job, JobResult, Policy, Strip, Ticket},
 };
 use reports::reap::ReapStatus;
 
@@ -65,20 +65,32 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
     }
 }
 
+/// Asks for audits while this node is short of space, because only they free counters, sets, maps and short values. It
+/// is a task of its own, so that a long pass of stripping does not delay them. Never returns.
+pub(super) async fn watch_space(host: &impl Host) {
+    loop {
+        let full = next_check(host).await.map(|_| host.full_buckets()).unwrap_or_default();
+        host.reaping().progress().is_short_of_space = !full.is_empty();
+        if !full.is_empty() {
+            host.reaping().hurry(full);
+        }
+    }
+}
+
+/// Waits until space is to be checked again. Returns the policy, unless reaping is off.
+async fn next_check(host: &impl Host) -> Option<Policy> {
+    let policy = host.reaping().progress().policy;
+    let check_ms = policy.map_or(u64::MAX, |policy| policy.interval_ms()).min(host.tuning().space_poll_ms);
+    host.sleep(Duration::from_millis(check_ms)).await;
+    policy
+}
+
 /// Strips expired values while reaping is stalled or skips them, or this node is low on disk space. Never returns.
 pub(super) async fn strip_when_needed(host: &impl Host) {
     let (mut last_pass, mut took, mut idle_ms) = (host.uptime(), Duration::ZERO, 0);
     loop {
-        let policy = host.reaping().progress().policy;
-        let check_ms = policy.map_or(u64::MAX, |policy| policy.interval_ms()).min(host.tuning().space_poll_ms);
-        host.sleep(Duration::from_millis(check_ms)).await;
-        let Some(policy) = policy else { continue };
-        let full = host.full_buckets();
-        let is_full = !full.is_empty();
-        if is_full {
-            // Only an audit frees counters, sets, maps and short values.
-            host.reaping().hurry(full);
-        }
+        let Some(policy) = next_check(host).await else { continue };
+        let is_full = host.reaping().progress().is_short_of_space;
         let pause =
             Duration::from_millis(if is_full { idle_ms } else { policy.interval_ms() }).max(took * STRIP_PAUSE_FACTOR);
         let ReapStatus { since_audit_ms, waiting_for, .. } = host.reaping().status(host.uptime());

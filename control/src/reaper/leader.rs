@@ -108,16 +108,17 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
             run_barrier(host, barrier).await;
         } else if let Some((run, scope)) = requested {
             leader.run_for_operator(host, run, scope).await;
+        } else if let Some(policy) = policy.filter(|_| is_leader && host.region_role().is_primary)
+            && host.uptime() >= leader.pressure_due.0
+            && let Some(full) = take_pressure(host)
+        {
+            // These go first: scheduled audits that have a backlog follow each other without a pause.
+            leader.run_under_pressure(host, policy, full).await;
         } else if let Some(policy) =
             policy.filter(|policy| is_leader && host.elapsed(last_audit) >= leader.pause(host, policy))
         {
             last_audit = host.uptime();
             leader.run_scheduled(host, policy).await;
-        } else if let Some(policy) = policy.filter(|_| is_leader && host.region_role().is_primary)
-            && host.uptime() >= leader.pressure_due.0
-            && let Some(full) = take_pressure(host)
-        {
-            leader.run_under_pressure(host, policy, full).await;
         } else {
             let _ = host.timeout(host.tuning().reaper_poll, host.reaping().run_requested.notified()).await;
         }

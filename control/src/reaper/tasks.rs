@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{ClusterState, Event, Host};
 
-/// The maximum number of nodes that are called concurrently.
+/// The maximum number of a task's concurrent calls.
 const CALLS_MAX: usize = 32;
 
 /// Limits on the reaper's own operations in flight, and on the bytes of their records. A batch shares its commits.
@@ -34,7 +34,8 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_millis(2);
 
 /// Runs a task that was created under `layout`, unless `is_wanted` reports that its audit was abandoned. After scans
 /// and writes it pauses for as long as they took, which leaves the CPU and the store's writers to clients half of the
-/// time.
+/// time. A node that is short of space pauses only after scans that have found nothing: clients would otherwise fill it
+/// faster than it is freed, and have their writes refused.
 pub(super) async fn run<T: Task>(
     host: &impl Host,
     layout: &Layout,
@@ -43,6 +44,8 @@ pub(super) async fn run<T: Task>(
 ) -> Result<T::Output, Failure> {
     let (peers, mut answers, mut owed) = (host.fork(), Vec::new(), Duration::ZERO);
     while is_wanted() {
+        let is_urgent = host.reaping().progress().is_short_of_space;
+        task.set_urgent(is_urgent);
         match task.next(std::mem::take(&mut answers)) {
             Next::End(output) => return Ok(output),
             Next::Wait(ms) => host.sleep(Duration::from_millis(ms)).await,
@@ -57,7 +60,11 @@ pub(super) async fn run<T: Task>(
                     stream::iter(asks).enumerate().map(call).buffer_unordered(CALLS_MAX).collect().await;
                 ended.sort_unstable_by_key(|(at, _)| *at);
                 answers = ended.into_iter().map(|(_, answer)| answer.unwrap_or_else(Answer::Failed)).collect();
-                if is_paced {
+                let is_fruitless = matches!(&answers[..], [Answer::Page { candidates, .. }] if candidates.is_empty());
+                if is_paced && is_urgent && !is_fruitless {
+                    // A scan does not yield to this thread's other tasks.
+                    host.sleep(Duration::ZERO).await;
+                } else if is_paced {
                     owed += host.elapsed(began);
                 }
                 if owed >= PAUSE_MIN {

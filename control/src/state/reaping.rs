@@ -66,6 +66,8 @@ pub struct Progress {
     pub(crate) swept: Option<Filter>,
     /// A pending request for an audit with [`Scope::Pressure`], given as the names of the full buckets.
     pub(crate) pressure: Option<BTreeSet<String>>,
+    /// The store, or a quota that does not evict, is nearly full on this node.
+    pub(crate) is_short_of_space: bool,
     pub caches: BTreeMap<String, CacheProgress>,
     /// The store has no space for tombstones beyond the caches' quotas.
     pub(crate) lacks_room_for_tombstones: bool,

@@ -10,7 +10,7 @@ use core::mem;
 
 use super::{
     Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Purpose, Reply, Request, Scope, Tally, Task,
-    participants, unavailable,
+    participants, sweep::fill_round, unavailable,
 };
 use crate::{
     ident::StoreKey,
@@ -31,8 +31,8 @@ pub struct Strip {
     /// The remaining partitions, starting with the current one.
     views: VecDeque<View>,
     after: Option<StoreKey>,
-    /// The records that are being stripped.
-    page: Vec<Candidate>,
+    /// The records that are stripped in the next round, by partition.
+    pages: Vec<(View, Vec<Candidate>)>,
     tally: Tally,
 }
 
@@ -51,7 +51,7 @@ impl Strip {
             horizon: None,
             views: node.rows.iter().filter(|row| !row.is_moved).map(|row| row.view).collect(),
             after: None,
-            page: Vec::new(),
+            pages: Vec::new(),
             tally: Tally::default(),
         }
     }
@@ -74,26 +74,24 @@ impl Strip {
         Ok(Horizon::agreed(clocks_ms, self.grace_ms))
     }
 
-    /// Handles the response to a scan or a write, and returns the next write.
-    fn take(&mut self, answer: Answer, clock: u64) -> Result<Option<Ask>, Failure> {
-        if let Answer::Page { candidates, next } = answer {
-            self.page = candidates;
-            self.after = next;
-        } else {
-            let page = mem::take(&mut self.page);
+    /// Handles the response to a scan, or to the writes of a round.
+    fn take(&mut self, mut answers: Vec<Answer>) -> Result<(), Failure> {
+        if let [Answer::Page { candidates, next }] = &mut answers[..] {
+            let view = self.views.front().filter(|_| !candidates.is_empty());
+            self.pages.extend(view.map(|view| (*view, mem::take(candidates))));
+            self.after = *next;
+            if next.is_none() {
+                self.views.pop_front();
+            }
+            return Ok(());
+        }
+        for ((_, page), answer) in self.pages.drain(..).zip(answers) {
             for (record, _) in page.iter().zip(answer.into_records(page.len())?).filter(|(_, is_done)| *is_done) {
                 self.tally.removed += 1;
                 self.tally.removed_bytes += record.bytes;
             }
         }
-        if let Some(&view) = self.views.front().filter(|_| !self.page.is_empty()) {
-            let store_keys = self.page.iter().map(|record| record.store_key).collect();
-            return Ok(Some(Ask::Strip { view, clock, store_keys }));
-        }
-        if self.after.is_none() {
-            self.views.pop_front();
-        }
-        Ok(None)
+        Ok(())
     }
 
     fn advance(&mut self, mut answers: Vec<Answer>) -> Result<Option<Vec<Ask>>, Failure> {
@@ -105,13 +103,18 @@ impl Strip {
             None => self.agree(mem::take(&mut answers))?,
         };
         self.horizon = Some(horizon);
-        if let Some(answer) = answers.pop()
-            && let Some(write) = self.take(answer, horizon.expired)?
+        self.take(answers)?;
+        if let Some(&view) = self.views.front()
+            && !fill_round(self.pages.iter().map(|(_, page)| page.len()))
         {
-            return Ok(Some(vec![write]));
+            let filter = Filter::new(Scope::All, horizon, Purpose::Strip);
+            return Ok(Some(vec![Ask::Scan { view, after: self.after, filter }]));
         }
-        let filter = Filter::new(Scope::All, horizon, Purpose::Strip);
-        Ok(self.views.front().map(|&view| vec![Ask::Scan { view, after: self.after, filter }]))
+        let write = |(view, page): &(View, Vec<Candidate>)| {
+            let store_keys = page.iter().map(|record| record.store_key).collect();
+            Ask::Strip { view: *view, clock: horizon.expired, store_keys }
+        };
+        Ok((!self.pages.is_empty()).then(|| self.pages.iter().map(write).collect()))
     }
 }
 

@@ -24,9 +24,17 @@ use crate::{
 /// The maximum number of records in one scan or request.
 pub const PAGE_RECORDS_MAX: usize = 1_024;
 
-/// The maximum number of records removed in one commit. Client writes may wait behind that commit for about a
+/// The maximum number of records removed in one round. Client writes may wait behind their commit for about a
 /// millisecond.
 const REMOVE_RECORDS_MAX: usize = 256;
+
+/// The same on a node that is short of space. A round takes as long as a client's write, so reaping falls behind if it
+/// has fewer records in flight than clients have.
+const URGENT_REMOVE_RECORDS_MAX: usize = 8 * REMOVE_RECORDS_MAX;
+
+/// The maximum number of partitions in one round. They share its round trip and its flush, which on a busy node take
+/// far longer than the work on a few records.
+const ROUND_PARTITIONS_MAX: usize = 32;
 
 /// The maximum number of records that a node lists in one audit, which take 16 MiB. The leader immediately starts
 /// another audit for the rest.
@@ -40,8 +48,8 @@ pub struct Sweep {
     partitions: VecDeque<Batch>,
     /// Where the scan of the current partition continues.
     after: Option<StoreKey>,
-    /// The page that the other owners are asked to confirm.
-    unconfirmed: Vec<Candidate>,
+    /// The pages that the other owners are asked to confirm in the next round.
+    unconfirmed: Vec<Batch>,
     listed: usize,
     /// Live records have a limit of their own, so that pins never keep a sweep from reaching the dead ones.
     listed_live: usize,
@@ -71,24 +79,47 @@ pub struct Release {
     is_linked: bool,
     clock: u64,
     notes: Arc<Notes>,
-    /// The remaining batches, starting with the current one.
-    batches: VecDeque<Batch>,
-    /// Whether the owners were asked to confirm the current batch again.
-    is_confirming: bool,
+    waiting: VecDeque<Batch>,
+    /// The batches whose requests are in flight.
+    round: Vec<Batch>,
+    round_records_max: usize,
     tally: Tally,
 }
 
-/// Records of one partition. Either all or none of them need votes.
+/// Records of one partition. Once they are listed, either all or none of them need votes.
 #[derive(Clone, Debug)]
 struct Batch {
     view: View,
     owners: Vec<NodeIndex>,
     records: Vec<Candidate>,
+    /// Whether the owners have confirmed them again, after the audit fence.
+    is_reconfirmed: bool,
 }
 
 impl Batch {
+    fn new(view: View, owners: Vec<NodeIndex>, records: Vec<Candidate>) -> Self {
+        Self { view, owners, records, is_reconfirmed: false }
+    }
+
+    /// Other records of the same partition.
+    fn with(&self, records: Vec<Candidate>) -> Self {
+        Self { view: self.view, owners: self.owners.clone(), records, is_reconfirmed: self.is_reconfirmed }
+    }
+
     fn needs_votes(&self) -> bool {
-        self.records.first().is_some_and(|record| record.needs_votes)
+        self.records.iter().any(|record| record.needs_votes)
+    }
+
+    /// The owners to ask which of the records they have accepted.
+    fn voters(&self) -> &[NodeIndex] {
+        if self.needs_votes() { &self.owners } else { &[] }
+    }
+
+    /// A copy that was in flight during the sweep may have undone a demotion. After the audit fence, none is left.
+    fn must_reconfirm(&self) -> bool {
+        !self.is_reconfirmed
+            && !self.needs_votes()
+            && self.records.iter().any(|record| record.demotion == Demotion::Done)
     }
 }
 
@@ -104,7 +135,7 @@ impl Sweep {
                 continue;
             }
             if row.view == layout.settled_view(row.view.prefix) {
-                partitions.push_back(Batch { view: row.view, owners, records: Vec::new() });
+                partitions.push_back(Batch::new(row.view, owners, Vec::new()));
             } else {
                 swept.tally.moving += 1;
             }
@@ -155,13 +186,44 @@ impl Sweep {
         &self.filter
     }
 
-    /// Lists the records that every one of these answers confirms.
-    fn list(&mut self, mut answers: Vec<Answer>) -> Result<(), Failure> {
-        let mut records = mem::take(&mut self.unconfirmed);
-        let votes = answers.split_off(answers.len() - self.voters(&records).len());
-        if let Some(owner) = self.failed_owner(&answers, &votes).filter(|_| self.tolerates_absence) {
-            self.partitions.retain(|partition| !partition.owners.contains(&owner));
-            self.after = None;
+    fn take_page(&mut self, candidates: Vec<Candidate>, next: Option<StoreKey>) {
+        let partition = self.partitions.front().filter(|_| !candidates.is_empty());
+        self.unconfirmed.extend(partition.map(|partition| partition.with(candidates)));
+        self.after = next;
+        if next.is_none() {
+            self.partitions.pop_front();
+        }
+    }
+
+    /// The next scan, unless the pages so far must be confirmed first.
+    fn scan(&self) -> Option<Ask> {
+        let found: u64 = self.unconfirmed.iter().map(|page| count_dead(&page.records)).sum();
+        let has_room = self.listed + (found as usize) < self.listed_max
+            && !fill_round(self.unconfirmed.iter().map(|page| page.records.len()));
+        let partition = self.partitions.front().filter(|_| has_room)?;
+        Some(Ask::Scan { view: partition.view, after: self.after, filter: self.filter.clone() })
+    }
+
+    fn list_all(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
+        let mut answers = answers.into_iter();
+        for page in mem::take(&mut self.unconfirmed) {
+            let count = self.others(&page).count() + usize::from(self.swept.is_linked);
+            let confirmations = answers.by_ref().take(count).collect();
+            let votes = answers.by_ref().take(page.voters().len()).collect();
+            self.list(page, confirmations, votes)?;
+        }
+        Ok(())
+    }
+
+    /// Lists the records of a page that every one of these answers confirms.
+    fn list(&mut self, mut page: Batch, answers: Vec<Answer>, votes: Vec<Answer>) -> Result<(), Failure> {
+        let mut records = mem::take(&mut page.records);
+        if let Some(owner) = self.failed_owner(&page, &answers, &votes).filter(|_| self.tolerates_absence) {
+            let is_affected = |partition: &Batch| partition.owners.contains(&owner);
+            if self.partitions.front().is_some_and(is_affected) {
+                self.after = None;
+            }
+            self.partitions.retain(|partition| !is_affected(partition));
             self.swept.tally.due += count_dead(&records);
             self.swept.tally.differing += count_dead(&records);
             return Ok(());
@@ -181,9 +243,8 @@ impl Sweep {
         tally.differing += due - count_dead(&records);
         tally.has_pins |= records.iter().any(|record| record.is_live);
         self.listed += count_dead(&records) as usize;
-        let Some(partition) = self.partitions.front() else { return Ok(()) };
-        if records.len() < count && self.swept.differing.last() != Some(&partition.view.prefix) {
-            self.swept.differing.push(partition.view.prefix);
+        if records.len() < count && self.swept.differing.last() != Some(&page.view.prefix) {
+            self.swept.differing.push(page.view.prefix);
         }
         records.retain(|record| {
             self.listed_live += usize::from(record.is_live);
@@ -192,40 +253,28 @@ impl Sweep {
         let unaccepted = records.extract_if(.., |record| record.needs_votes).collect();
         for mut records in [records, unaccepted].into_iter().filter(|records| !records.is_empty()) {
             records.shrink_to_fit();
-            self.swept.batches.push(Batch { records, ..partition.clone() });
-        }
-        if self.after.is_none() {
-            self.partitions.pop_front();
+            self.swept.batches.push(page.with(records));
         }
         Ok(())
     }
 
-    fn failed_owner(&self, confirmations: &[Answer], votes: &[Answer]) -> Option<NodeIndex> {
-        let owners = &self.partitions.front()?.owners;
-        let others = owners.iter().filter(|owner| Some(**owner) != self.me);
-        let mut answers = others.zip(confirmations).chain(owners.iter().zip(votes));
-        answers.find(|(_, answer)| matches!(answer, Answer::Failed(_))).map(|(owner, _)| *owner)
+    fn others(&self, page: &Batch) -> impl Iterator<Item = NodeIndex> {
+        page.owners.iter().copied().filter(|owner| Some(*owner) != self.me)
     }
 
-    /// The owners to ask which of these records they have accepted.
-    fn voters(&self, records: &[Candidate]) -> &[NodeIndex] {
-        let partition = self.partitions.front().filter(|_| records.iter().any(|record| record.needs_votes));
-        partition.map_or(&[], |partition| &partition.owners)
+    fn failed_owner(&self, page: &Batch, confirmations: &[Answer], votes: &[Answer]) -> Option<NodeIndex> {
+        let mut answers = self.others(page).zip(confirmations).chain(page.owners.iter().copied().zip(votes));
+        answers.find(|(_, answer)| matches!(answer, Answer::Failed(_))).map(|(owner, _)| owner)
     }
 
-    fn confirmations(&self) -> Vec<Ask> {
-        let Some(partition) = self.partitions.front().filter(|_| !self.unconfirmed.is_empty()) else {
-            return Vec::new();
-        };
-        let request = Request::Confirm { view: partition.view, records: named(&self.unconfirmed) };
-        let others = partition.owners.iter().filter(|owner| Some(**owner) != self.me);
-        let regions =
-            self.swept.is_linked.then(|| Ask::Regions(RegionAsk::Confirm { records: named(&self.unconfirmed) }));
-        let registers = self.unconfirmed.iter().filter(|record| record.needs_votes);
+    fn confirmations(&self, page: &Batch) -> Vec<Ask> {
+        let request = Request::Confirm { view: page.view, records: named(&page.records) };
+        let regions = self.swept.is_linked.then(|| Ask::Regions(RegionAsk::Confirm { records: named(&page.records) }));
+        let registers = page.records.iter().filter(|record| record.needs_votes);
         let records = registers.map(|record| (record.store_key, accepted_digest(record.digest))).collect();
-        let accepted = Request::Confirm { view: partition.view, records };
-        let votes = self.voters(&self.unconfirmed).iter().map(|&to| Ask::Node { to, request: accepted.clone() });
-        others.map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).chain(votes).collect()
+        let accepted = Request::Confirm { view: page.view, records };
+        let votes = page.voters().iter().map(|&to| Ask::Node { to, request: accepted.clone() });
+        self.others(page).map(|to| Ask::Node { to, request: request.clone() }).chain(regions).chain(votes).collect()
     }
 }
 
@@ -233,29 +282,26 @@ impl Task for Sweep {
     type Output = Result<Swept, Failure>;
 
     fn next(&mut self, mut answers: Vec<Answer>) -> Next<Self::Output> {
-        let is_start = answers.is_empty();
         if let [Answer::Page { candidates, next }] = &mut answers[..] {
-            (self.unconfirmed, self.after) = (mem::take(candidates), *next);
-            answers.clear();
-            let confirmations = self.confirmations();
+            self.take_page(mem::take(candidates), *next);
+            if let Some(scan) = self.scan() {
+                return Next::Ask(vec![scan]);
+            }
+            let confirmations: Vec<Ask> = self.unconfirmed.iter().flat_map(|page| self.confirmations(page)).collect();
             if !confirmations.is_empty() {
                 return Next::Ask(confirmations);
             }
+            answers.clear();
         }
-        if !is_start && let Err(failure) = self.list(answers) {
+        if let Err(failure) = self.list_all(answers) {
             return Next::End(Err(failure));
         }
-        match self.partitions.front() {
-            Some(partition) if self.listed < self.listed_max => {
-                Next::Ask(vec![Ask::Scan { view: partition.view, after: self.after, filter: self.filter.clone() }])
-            }
-            unswept => {
-                let has_unlisted = self.listed_live > self.listed_max;
-                self.swept.is_partial = unswept.is_some();
-                self.swept.tally.has_more = unswept.is_some() || has_unlisted;
-                Next::End(Ok(mem::take(&mut self.swept)))
-            }
+        if let Some(scan) = self.scan() {
+            return Next::Ask(vec![scan]);
         }
+        self.swept.is_partial = !self.partitions.is_empty();
+        self.swept.tally.has_more = self.swept.is_partial || self.listed_live > self.listed_max;
+        Next::End(Ok(mem::take(&mut self.swept)))
     }
 }
 
@@ -268,41 +314,79 @@ impl Swept {
 impl Release {
     pub(super) fn new(mut swept: Swept, notes: Arc<Notes>) -> Self {
         // Removals go first: votes are slower, and need space.
-        swept.batches.sort_by_key(Batch::needs_votes);
+        swept.batches.sort_by_cached_key(Batch::needs_votes);
         Self {
             is_linked: swept.is_linked,
             clock: swept.clock,
             notes,
-            batches: swept.batches.into(),
-            is_confirming: false,
+            waiting: swept.batches.into(),
+            round: Vec::new(),
+            round_records_max: REMOVE_RECORDS_MAX,
             tally: Tally::default(),
         }
     }
 
-    /// Leaves in the first batch what is to be removed next: at least one record, and none that is noted.
-    fn select(&mut self) -> Option<&Batch> {
-        while let Some(mut batch) = self.batches.pop_front() {
-            let listed = count_dead(&batch.records);
+    /// Moves the next records that are not noted into the round. A batch that needs votes has a round of its own.
+    fn begin_round(&mut self) {
+        let mut room = self.round_records_max;
+        while room > 0
+            && self.round.len() < ROUND_PARTITIONS_MAX
+            && let Some(mut batch) = self.waiting.pop_front_if(|batch| self.round.is_empty() || !batch.needs_votes())
+        {
+            let (listed, records_max) = (count_dead(&batch.records), room.min(REMOVE_RECORDS_MAX));
             batch.records.retain(|record| !self.notes.covers(batch.view.prefix, &record.store_key));
             self.tally.noted += listed - count_dead(&batch.records);
-            if batch.records.len() > REMOVE_RECORDS_MAX {
-                let records = batch.records.split_off(REMOVE_RECORDS_MAX);
-                self.batches.push_front(Batch { view: batch.view, owners: batch.owners.clone(), records });
+            if batch.records.len() > records_max {
+                let rest = batch.records.split_off(records_max);
+                self.waiting.push_front(batch.with(rest));
             }
+            room -= batch.records.len();
             if !batch.records.is_empty() {
-                self.batches.push_front(batch);
-                break;
+                self.round.push(batch);
             }
         }
-        self.batches.front()
     }
 
-    /// Leaves in the current batch the records that every owner has confirmed or removed. Sync restores the others where
-    /// they are gone.
-    fn retain_agreed(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
-        let Some(Batch { records, .. }) = self.batches.front_mut() else { return Ok(()) };
+    fn asks(&self, batch: &Batch) -> Vec<Ask> {
+        if batch.needs_votes() {
+            return vec![Ask::Settle { view: batch.view, records: batch.records.clone() }];
+        }
+        let (view, clock, records) = (batch.view, self.clock, named(&batch.records));
+        let (request, regions) = match batch.must_reconfirm() {
+            true => (Request::Confirm { view, records: records.clone() }, RegionAsk::Confirm { records }),
+            false => (Request::Remove { view, clock, records: records.clone() }, RegionAsk::Remove { clock, records }),
+        };
+        let owners = batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() });
+        owners.chain(self.is_linked.then_some(Ask::Regions(regions))).collect()
+    }
+
+    fn end_round(&mut self, answers: Vec<Answer>) -> Result<(), Failure> {
+        let mut answers = answers.into_iter();
+        for mut batch in mem::take(&mut self.round) {
+            let (needs_votes, was_asked_to_confirm) = (batch.needs_votes(), batch.must_reconfirm());
+            let count = if needs_votes { 1 } else { batch.owners.len() + usize::from(self.is_linked) };
+            match self.retain_agreed(&mut batch.records, answers.by_ref().take(count)) {
+                Ok(()) if was_asked_to_confirm => self.waiting.push_front(Batch { is_reconfirmed: true, ..batch }),
+                Ok(()) => self.count_released(&batch.records),
+                // The votes of the remaining batches would be delayed just as long.
+                Err(_) if needs_votes => {
+                    let left = self.waiting.drain(..).chain([batch]);
+                    self.tally.differing += left.map(|batch| count_dead(&batch.records)).sum::<u64>();
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves the records that every owner has confirmed or removed. Sync restores the others where they are gone.
+    fn retain_agreed(
+        &mut self,
+        records: &mut Vec<Candidate>,
+        answers: impl Iterator<Item = Answer>,
+    ) -> Result<(), Failure> {
         let verdicts: Vec<Vec<bool>> =
-            answers.into_iter().map(|answer| answer.into_records(records.len())).collect::<Result<_, _>>()?;
+            answers.map(|answer| answer.into_records(records.len())).collect::<Result<_, _>>()?;
         let listed = count_dead(records);
         let mut agreed = (0..).map(|at: usize| verdicts.iter().all(|verdict| verdict[at]));
         records.retain(|_| agreed.next() == Some(true));
@@ -310,8 +394,8 @@ impl Release {
         Ok(())
     }
 
-    fn finish_batch(&mut self) {
-        for record in self.batches.pop_front().iter().flat_map(|batch| &batch.records).filter(|it| !it.is_live) {
+    fn count_released(&mut self, records: &[Candidate]) {
+        for record in records.iter().filter(|it| !it.is_live) {
             if record.demotion == Demotion::Due || record.needs_votes {
                 self.tally.demoted += 1;
             } else {
@@ -329,37 +413,22 @@ impl Task for Release {
     type Output = Result<Tally, Failure>;
 
     fn next(&mut self, answers: Vec<Answer>) -> Next<Self::Output> {
-        if !answers.is_empty() {
-            if let Err(failure) = self.retain_agreed(answers) {
-                if !self.batches.front().is_some_and(Batch::needs_votes) {
-                    return Next::End(Err(failure));
-                }
-                self.tally.differing += self.batches.drain(..).map(|batch| count_dead(&batch.records)).sum::<u64>();
-            }
-            if !self.is_confirming {
-                self.finish_batch();
-            }
+        if let Err(failure) = self.end_round(answers) {
+            return Next::End(Err(failure));
         }
-        let is_confirmed = self.is_confirming && self.batches.front().is_some_and(|batch| !batch.records.is_empty());
-        let (clock, is_linked) = (self.clock, self.is_linked);
-        let Some(batch) = self.select() else { return Next::End(Ok(self.tally)) };
-        if batch.needs_votes() {
-            let settle = Ask::Settle { view: batch.view, records: batch.records.clone() };
-            self.is_confirming = false;
-            return Next::Ask(vec![settle]);
-        }
-        // A copy that was in flight during the sweep may have undone a demotion. After the audit fence, none is left.
-        let must_confirm = !is_confirmed && batch.records.iter().any(|record| record.demotion == Demotion::Done);
-        let (view, records) = (batch.view, named(&batch.records));
-        let (request, regions) = match must_confirm {
-            true => (Request::Confirm { view, records: records.clone() }, RegionAsk::Confirm { records }),
-            false => (Request::Remove { view, clock, records: records.clone() }, RegionAsk::Remove { clock, records }),
-        };
-        let owners = batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() });
-        let asks = owners.chain(is_linked.then_some(Ask::Regions(regions))).collect();
-        self.is_confirming = must_confirm;
-        Next::Ask(asks)
+        self.begin_round();
+        let asks: Vec<Ask> = self.round.iter().flat_map(|batch| self.asks(batch)).collect();
+        if asks.is_empty() { Next::End(Ok(self.tally)) } else { Next::Ask(asks) }
     }
+
+    fn set_urgent(&mut self, is_urgent: bool) {
+        self.round_records_max = if is_urgent { URGENT_REMOVE_RECORDS_MAX } else { REMOVE_RECORDS_MAX };
+    }
+}
+
+/// Whether scanned pages with these numbers of records are enough for a round.
+pub(super) fn fill_round(pages: impl ExactSizeIterator<Item = usize>) -> bool {
+    pages.len() >= ROUND_PARTITIONS_MAX || pages.sum::<usize>() >= PAGE_RECORDS_MAX
 }
 
 /// Clears [`Candidate::needs_votes`] where a majority of the owners has accepted the record.
@@ -391,13 +460,14 @@ mod tests {
         let (view, store_key) = (View { prefix: 0, bits: 2, lo: 1, hi: 1 }, StoreKey([0; 32]));
         let record =
             Candidate { store_key, digest: 1, bytes: 1, is_live: false, demotion: Demotion::Done, needs_votes: false };
-        let batch = Batch { view, owners: vec![NodeIndex(0), NodeIndex(1)], records: vec![record] };
+        let batch = Batch::new(view, vec![NodeIndex(0), NodeIndex(1)], vec![record]);
         let mut release = Release::new(Swept { batches: vec![batch; 2], ..Swept::default() }, Arc::new(Notes::new(0)));
         let mut answers = Vec::new();
-        for (is_removal, verdict) in [(false, false), (false, true), (true, true)] {
+        for (is_removal, verdicts) in [(false, &[true, false, true, true][..]), (true, &[true, true])] {
             let Next::Ask(asks) = release.next(answers) else { panic!("the release has ended early") };
-            assert_eq!(matches!(asks[0], Ask::Node { request: Request::Remove { .. }, .. }), is_removal);
-            answers = [true, verdict].map(|it| Answer::Reply(Reply::Records(vec![it]))).into();
+            let removals = asks.iter().map(|ask| matches!(ask, Ask::Node { request: Request::Remove { .. }, .. }));
+            assert_eq!(removals.collect::<Vec<_>>(), vec![is_removal; verdicts.len()]);
+            answers = verdicts.iter().map(|it| Answer::Reply(Reply::Records(vec![*it]))).collect();
         }
         assert_eq!(release.next(answers), Next::End(Ok(Tally { differing: 1, removed: 1, ..Tally::default() })));
     }
@@ -408,7 +478,7 @@ mod tests {
         let batches = [true, false, true].map(|needs_votes| {
             let demotion = Demotion::Unneeded;
             let record = Candidate { store_key, digest: 1, bytes: 0, is_live: false, demotion, needs_votes };
-            Batch { view, owners: vec![NodeIndex(0)], records: vec![record] }
+            Batch::new(view, vec![NodeIndex(0)], vec![record])
         });
         let mut release = Release::new(Swept { batches: batches.into(), ..Swept::default() }, Arc::new(Notes::new(0)));
         assert!(matches!(release.next(Vec::new()), Next::Ask(asks) if matches!(asks[0], Ask::Node { .. })));

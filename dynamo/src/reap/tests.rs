@@ -353,12 +353,29 @@ fn a_sweep_reports_the_hidden_records_and_pins_that_exceed_its_limit() {
 }
 
 #[test]
-fn a_release_continues_past_its_first_commit() {
-    let mut ring = Ring::new(1);
+fn a_release_removes_few_records_at_a_time_unless_space_is_short() {
+    for (is_urgent, rounds) in [(false, &[256, 256, 256, 256, 76][..]), (true, &[1_100])] {
+        let mut ring = Ring::new(1);
+        (ring.page_records, ring.is_urgent) = (PAGE_RECORDS_MAX, is_urgent);
+        (0..1_100).for_each(|number| ring.store(number, tombstone(number, LONG_AGO_MS)));
+        assert_eq!(ring.audit(plan()).unwrap().removed, 1_100, "over 256 in a partition");
+        assert!(ring.nodes[0].records.is_empty());
+        assert_eq!(ring.rounds, rounds);
+    }
+}
+
+#[test]
+fn partitions_with_few_dead_records_share_their_round_trips_and_flushes() {
+    let mut ring = Ring::with_layout(Layout::round_robin(3, 6, 3));
     ring.page_records = PAGE_RECORDS_MAX;
-    (0..1_100).for_each(|number| ring.store(number, tombstone(number, LONG_AGO_MS)));
-    assert_eq!(ring.audit(plan()).unwrap().removed, 1_100, "over 256 in a partition");
-    assert!(ring.nodes[0].records.is_empty());
+    (0..600).for_each(|number| ring.store(number, expiring(number, LONG_AGO_MS)));
+    for node in 0..3 {
+        let strip = Strip::new(&ring.nodes[node].host.state(), GRACE_MS);
+        assert_eq!(ring.run(node, strip).unwrap().removed, 600);
+    }
+    assert_eq!(ring.rounds.drain(..).count(), 3 * 2, "each node strips 64 partitions in two rounds");
+    assert_eq!(ring.audit(plan()).unwrap().removed, 600);
+    assert_eq!(ring.rounds.len(), 3 * 2, "each node confirms its share in one round, and removes it in another");
 }
 
 #[test]

@@ -106,7 +106,7 @@ def test_a_cache_accepts_writes_while_a_slow_disk_prolongs_its_audits(world: Reg
     for node in ring.nodes:
         node.wait_for_peers(2)
     wait_for(lambda: ring.metric("reap_waiting") == 0)
-    # An audit flushes once for each partition with tombstones, which now takes a minute.
+    # Each round of an audit waits for a slow flush.
     until = time.monotonic() + 100
     while time.monotonic() < until:
         results = cache.put_many({os.urandom(4).hex(): bytes(TINY) for _ in range(50)})

@@ -40,6 +40,9 @@ pub(super) struct Ring {
     pub(super) has_accepted: bool,
     /// The size of the leader's requests and their replies.
     pub(super) leader_bytes: usize,
+    /// For each round that has confirmed, removed or stripped records, how many copies it has named.
+    pub(super) rounds: Vec<usize>,
+    pub(super) is_urgent: bool,
     pub(super) last_audit: Option<Audit>,
     /// The total time waited, and a node that finishes no step until the total reaches the given time.
     waited_ms: u64,
@@ -104,6 +107,8 @@ impl Ring {
             earlier: Vec::new(),
             has_accepted: false,
             leader_bytes: 0,
+            rounds: Vec::new(),
+            is_urgent: false,
             last_audit: None,
             waited_ms: 0,
             straggler: None,
@@ -177,6 +182,7 @@ impl Ring {
 
     fn run_with<T: Task>(&mut self, at: usize, task: &mut T, mut before: impl FnMut(&mut Self, &Step)) -> T::Output {
         let mut answers = Vec::new();
+        task.set_urgent(self.is_urgent);
         for _ in 0..10_000 {
             match task.next(mem::take(&mut answers)) {
                 Next::End(output) => return output,
@@ -185,6 +191,7 @@ impl Ring {
                     if let Ask::Node { request: Request::Start { step, .. }, .. } = &asks[0] {
                         before(self, step);
                     }
+                    self.rounds.extend(asks.iter().filter_map(named_records).reduce(|sum, more| sum + more));
                     answers = asks.into_iter().map(|ask| self.execute(at, ask)).collect();
                 }
             }
@@ -303,6 +310,16 @@ impl Node {
         let mut notes = self.noting.clone();
         self.hints.iter().for_each(|store_key| notes.add_key(store_key));
         JobResult::Noted(notes)
+    }
+}
+
+fn named_records(ask: &Ask) -> Option<usize> {
+    match ask {
+        Ask::Node { request: Request::Confirm { records, .. } | Request::Remove { records, .. }, .. } => {
+            Some(records.len())
+        }
+        Ask::Strip { store_keys, .. } => Some(store_keys.len()),
+        _ => None,
     }
 }
 
