@@ -19,7 +19,7 @@ pub(crate) mod packing;
 pub(crate) mod packing_writer;
 mod page;
 pub(crate) mod pages;
-mod prefetch;
+pub(crate) mod prefetch;
 pub(crate) mod schema;
 pub(crate) mod space;
 pub(crate) mod tables;

@@ -64,10 +64,14 @@ pub(crate) fn address(number: u64) -> Address {
 
 /// Puts a value under each key, in batches, and waits until all are durable.
 pub(crate) fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
+    put_content(store, numbers, at_once, &Content::Value { bytes: Bytes::from_static(b"v"), hash: 1 });
+}
+
+pub(crate) fn put_content(store: &Store, numbers: std::ops::Range<u64>, at_once: usize, content: &Content) {
     let queue = CompletionQueue::new();
     for some in numbers.collect::<Vec<_>>().chunks(at_once) {
         let submissions = some.iter().map(|number| {
-            let (address, content) = (address(*number), Content::Value { bytes: Bytes::from_static(b"v"), hash: 1 });
+            let (address, content) = (address(*number), content.clone());
             let (basis, view) = (MintBasis::Local, view(address.store_key.id().prefix(BITS)));
             let write = Write {
                 content,

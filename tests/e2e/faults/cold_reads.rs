@@ -72,19 +72,25 @@ fn major_faults(task: &Path) -> Option<usize> {
     fs::read_to_string(task.join("stat")).ok()?.rsplit(") ").next()?.split(' ').nth(9)?.parse().ok()
 }
 
-fn read_bytes(task: &Path) -> Option<usize> {
-    fs::read_to_string(task.join("io")).ok()?.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
+/// Unlike major faults, this includes the pages that a thread has asked for without waiting.
+fn pages_read(task: &Path) -> Option<usize> {
+    let counts = fs::read_to_string(task.join("io")).ok()?;
+    let bytes: usize = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()?;
+    Some(bytes / 4_096)
 }
 
-/// Asserts that the workers have at most one part in `parts` of what the nodes count during `work`.
+/// Asserts that the workers count at most one part in `parts` of the pages that the nodes read during `work`.
 async fn assert_workers_share(
     cluster: &Cluster,
     what: &str,
     (count, parts): (fn(&Path) -> Option<usize>, usize),
     work: impl Future<Output = ()>,
 ) {
-    let tasks = [threads(cluster, "worker"), processes(cluster).collect()];
-    let counts = || tasks.each_ref().map(|tasks| tasks.iter().filter_map(|task| count(task)).sum::<usize>());
+    let workers = threads(cluster, "worker");
+    assert!(!workers.is_empty());
+    let counts = || -> [usize; 2] {
+        [workers.iter().filter_map(|task| count(task)).sum(), processes(cluster).filter_map(|it| pages_read(&it)).sum()]
+    };
     let before = counts();
     work.await;
     let after = counts();
@@ -93,7 +99,7 @@ async fn assert_workers_share(
         return skip(&format!("{what}: the data is not on a disk whose reads the kernel counts"));
     }
     println!("{what}: {workers} of {all}");
-    assert!(!tasks[0].is_empty() && workers * parts <= all, "{what}: the workers counted {workers} of {all}");
+    assert!(workers * parts <= all, "{what}: the workers counted {workers} of {all}");
 }
 
 async fn assert_few_faults(cluster: &Cluster, what: &str, work: impl Future<Output = ()>) {
@@ -128,7 +134,7 @@ fn workers_do_not_wait_for_cold_gets_deletes_lists_or_scans() {
         })
         .await;
         // A worker reads the first chunk of a range, which shows that ranges are cold.
-        assert_workers_share(&cluster, "a scan", (read_bytes, 2), async {
+        assert_workers_share(&cluster, "a scan", (pages_read, 2), async {
             let scanned: Vec<_> = plain.scan().try_collect().await.unwrap();
             assert_eq!(scanned.len(), 2 * KEYS - STEP_KEYS);
         })

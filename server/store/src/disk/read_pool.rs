@@ -16,7 +16,11 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 /// holds at most one of LMDB's reader slots.
 pub(crate) const THREADS_MAX: usize = 32;
 
-type Work = Arc<dyn Fn(usize) + Send + Sync>;
+/// A thread takes this many steps of a batch together, which saves waking a thread for each. It takes only one if more
+/// than [`THREADS_MAX`] steps would then run: a longer queue at the disk would delay flushes.
+const STEPS_TOGETHER_MAX: usize = 8;
+
+type Work = Arc<dyn Fn(Range<usize>) + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct ReadPool(Arc<Shared>);
@@ -29,10 +33,10 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// The queued batches. They are served round-robin, one step each, so that a short batch does not wait for a long
-    /// one.
+    /// The queued batches. They are served round-robin, so that a short batch does not wait for a long one.
     batches: VecDeque<(Work, Range<usize>)>,
     queued_steps: usize,
+    running_steps: usize,
     threads: Vec<JoinHandle<()>>,
     idle_threads: usize,
     /// Whether a thread is about to check for work. It wakes the next one, so a submitter pays for one wake-up at most.
@@ -41,9 +45,14 @@ struct State {
 }
 
 impl ReadPool {
-    /// Queues the calls `work(0)` to `work(steps - 1)`, and drops `work` after the last has returned. Returns false and
-    /// calls nothing if `queued_max` steps are waiting already, or if no thread can be started.
-    pub(crate) fn submit(&self, steps: usize, queued_max: usize, work: impl Fn(usize) + Send + Sync + 'static) -> bool {
+    /// Queues calls of `work` for ranges that cover `0..steps` once, and drops `work` after the last has returned. Returns
+    /// false and calls nothing if `queued_max` steps are waiting already, or if no thread can be started.
+    pub(crate) fn submit(
+        &self,
+        steps: usize,
+        queued_max: usize,
+        work: impl Fn(Range<usize>) + Send + Sync + 'static,
+    ) -> bool {
         if steps == 0 {
             return true;
         }
@@ -89,14 +98,18 @@ impl Shared {
                 state.is_waking = false;
                 continue;
             };
-            if steps.len() > 1 {
-                state.batches.push_back((Arc::clone(&work), steps.start + 1..steps.end));
+            let together = steps.len().min(STEPS_TOGETHER_MAX);
+            let count = if state.running_steps + together <= THREADS_MAX { together } else { 1 };
+            if steps.len() > count {
+                state.batches.push_back((Arc::clone(&work), steps.start + count..steps.end));
             }
-            state.queued_steps -= 1;
+            state.queued_steps -= count;
+            state.running_steps += count;
             self.wake_next(state);
             // The panic hook has logged the bug. The pool must not lose a thread to it.
-            let _ = panic::catch_unwind(AssertUnwindSafe(move || work(steps.start)));
+            let _ = panic::catch_unwind(AssertUnwindSafe(move || work(steps.start..steps.start + count)));
             state = self.state.lock();
+            state.running_steps -= count;
         }
     }
 
@@ -130,13 +143,15 @@ impl ReadPool {
     /// Occupies all threads. Each message releases one of them, and dropping the sender releases the rest.
     pub(crate) fn stall(&self) -> std::sync::mpsc::Sender<()> {
         let (release, released) = std::sync::mpsc::channel();
-        let (released, started) = (Mutex::new(released), Arc::new(std::sync::Barrier::new(THREADS_MAX + 1)));
-        let all_started = Arc::clone(&started);
-        assert!(self.submit(THREADS_MAX, usize::MAX, move |_| {
-            started.wait();
-            let _ = released.lock().recv();
-        }));
-        all_started.wait();
+        let (released, started) = (Arc::new(Mutex::new(released)), Arc::new(std::sync::Barrier::new(THREADS_MAX + 1)));
+        for _ in 0..THREADS_MAX {
+            let (released, started) = (Arc::clone(&released), Arc::clone(&started));
+            assert!(self.submit(1, usize::MAX, move |_| {
+                started.wait();
+                let _ = released.lock().recv();
+            }));
+        }
+        started.wait();
         release
     }
 }
@@ -153,12 +168,21 @@ mod tests {
         let release = pool.stall();
         for (name, steps) in [('a', 4), ('b', 1)] {
             let done = done.clone();
-            assert!(pool.submit(steps, usize::MAX, move |step| done.send((name, step)).unwrap()));
+            assert!(pool.submit(steps, usize::MAX, move |steps| done.send((name, steps)).unwrap()));
         }
         drop(done);
         release.send(()).unwrap();
-        assert_eq!(order.iter().collect::<Vec<_>>(), [('a', 0), ('b', 0), ('a', 1), ('a', 2), ('a', 3)]);
+        assert_eq!(order.iter().collect::<Vec<_>>(), [('a', 0..1), ('b', 0..1), ('a', 1..2), ('a', 2..3), ('a', 3..4)]);
         assert_eq!(pool.threads(), THREADS_MAX);
+    }
+
+    #[test]
+    fn a_pool_that_is_not_busy_runs_steps_together() {
+        let (pool, (done, calls)) = (ReadPool::default(), mpsc::channel());
+        assert!(pool.submit(19, usize::MAX, move |steps| done.send(steps).unwrap()));
+        let mut calls: Vec<_> = calls.iter().collect();
+        calls.sort_by_key(|steps| steps.start);
+        assert_eq!(calls, [0..8, 8..16, 16..19]);
     }
 
     #[test]

@@ -24,7 +24,13 @@ use crate::{
         read_pool::ReadPool,
         waits::{DiskWaits, detect_wait},
     },
-    lmdb::{packing, pages::Pages, tables::Tables, traits::Journalled},
+    lmdb::{
+        packing,
+        pages::{Access, Pages},
+        prefetch,
+        tables::Tables,
+        traits::Journalled,
+    },
 };
 
 /// A store counts as warm after this many consecutive lookups without a disk wait, so at most one in this many blocks a
@@ -86,13 +92,35 @@ impl Prefetcher {
         done: Option<oneshot::Sender<()>>,
     ) -> bool {
         let (waits, bytes) = (Arc::clone(&self.waits), AtomicUsize::new(0));
-        self.pool.submit(targets.len(), keys_max, move |at| {
-            let (tables, key) = &targets[at];
-            if bytes.load(Relaxed) < bytes_max && !done.as_ref().is_some_and(oneshot::Sender::is_closed) {
+        self.pool.submit(targets.len(), keys_max, move |steps| {
+            let is_wanted =
+                || bytes.load(Relaxed) < bytes_max && !done.as_ref().is_some_and(oneshot::Sender::is_closed);
+            let targets = &targets[steps];
+            if targets.len() > 1 && is_wanted() {
+                waits.observe(|| start_reading(targets));
+            }
+            for (tables, key) in targets.iter().take_while(|_| is_wanted()) {
                 bytes.fetch_add(waits.probe(|| touch(&*tables.for_reading(), key)), Relaxed);
             }
         })
     }
+}
+
+/// Has the disk read the pages of these records in parallel, so that one thread can wait for all of them.
+pub(crate) fn start_reading(targets: &[Target]) {
+    let mut shards: Vec<(&Arc<SharedTables<Tables>>, Pages<'_>)> = Vec::new();
+    for (tables, _) in targets {
+        if !shards.iter().any(|(shard, _)| Arc::ptr_eq(shard, tables))
+            && let Ok(pages) = Pages::shared(tables.for_reading(), Access::Mapped)
+        {
+            shards.push((tables, pages));
+        }
+    }
+    let lookups = targets.iter().filter_map(|(tables, key)| {
+        let (_, pages) = shards.iter().find(|(shard, _)| Arc::ptr_eq(shard, tables))?;
+        Some((pages, &key.0[..]))
+    });
+    prefetch::records(lookups.collect());
 }
 
 /// Prefetches the records that a transaction is about to change, if a sample has to wait for the disk. It starts its

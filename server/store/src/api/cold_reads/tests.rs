@@ -155,3 +155,36 @@ fn writes_are_prefetched_when_they_are_queued_in_a_cold_store() {
     put(&store, 0..1, 1);
     assert!(store.prefetcher().pool.threads() > 0);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn lookups_that_start_together_leave_next_to_nothing_to_read_from_the_disk() {
+    use std::fs;
+
+    use dynamo::{operation::value_hash, version::Content};
+
+    use crate::{lmdb::traits::Journalled, tests::put_content, wal::prefetch::start_reading};
+
+    let read_bytes = || -> u64 {
+        let counts = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        counts.lines().find_map(|line| line.strip_prefix("read_bytes: ")).map_or(0, |count| count.parse().unwrap())
+    };
+    // Records in blocks, in leaves, and in pages of their own.
+    for value_bytes in [300, 1_000, 6_000] {
+        let directory = tempfile::tempdir().unwrap();
+        let value = vec![1; value_bytes];
+        let content = Content::Value { hash: value_hash(&value), bytes: value.into() };
+        put_content(&open(directory.path()), 0..500, 500, &content);
+        let store = open(directory.path());
+        for shard in store.shards() {
+            let file = fs::File::open(&shard.tables.current().mapping().path).unwrap();
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        }
+        let before = read_bytes();
+        start_reading(&Vec::from_iter((0..16).map(|number| store.target(read(number).store_key))));
+        let started = read_bytes();
+        assert!((0..16).all(|number| matches!(store.snapshot().read(&read(number)), ReplicaReply::Record(_))));
+        let (together, later) = (started - before, read_bytes() - started);
+        assert!(4 * later <= together, "values of {value_bytes} bytes: {together} bytes at first, {later} later");
+    }
+}
