@@ -145,7 +145,7 @@ impl Evictor {
         let (mut sample, took) = (self.sample(host, &name, claim, &views).await, host.elapsed(sampled_at));
         self.coverage = sample.coverage();
         // Other owners may have evicted meanwhile, and the sample then lacks their victims.
-        let Some(Cache { size, .. }) = find_cache(host, &name).filter(|it| self.coverage.is_due(it.size, limit)) else {
+        let Some(Cache { size, .. }) = host.cache(&name).filter(|it| self.coverage.is_due(it.size, limit)) else {
             return false;
         };
         // The store is short of space, and their tombstones would stay.
@@ -223,23 +223,37 @@ async fn evict_all(host: &impl Host, name: &str, victims: Vec<Entry>, views: &BT
             }
     };
     let Some(batch_time) = evict_share(host, name, own.iter(), is_gone).await else { return true };
-    let mut left: Vec<&Entry> = others.iter().collect();
-    // A node that is first for none of them has timed no batch, and the first owner's victims need not be among its own.
-    let wait = if own.is_empty() { UNTIMED_PEER_WAIT } else { PEER_WAIT.max(batch_time) };
-    let bytes = || find_cache(host, name).filter(|_| own.is_empty()).map(|cache| cache.size.entry_bytes);
-    while !left.is_empty() {
-        let (before, bytes_before) = (left.len(), bytes());
-        host.sleep(wait).await;
-        left.retain(|entry| !is_gone(entry));
-        if left.len() == before && bytes() >= bytes_before {
-            if evict_share(host, name, left.into_iter(), is_gone).await.is_none() {
-                return true;
-            }
-            break;
-        }
+    let (sleep, entry_bytes) = (|wait| host.sleep(wait), || host.cache(name).map(|cache| cache.size.entry_bytes));
+    let batch_time = (!own.is_empty()).then_some(batch_time);
+    let left = wait_for_first_owners(others.iter().collect(), batch_time, sleep, is_gone, entry_bytes).await;
+    if evict_share(host, name, left.into_iter(), is_gone).await.is_none() {
+        return true;
     }
     host.sleep(PEER_WAIT).await;
     own.iter().chain(&others).any(is_gone)
+}
+
+/// Waits while other owners make progress with these victims, and returns those that they have left. A node that is
+/// first for no victim has no `batch_time`. The first owner's victims need not be among its own, so for such a node a
+/// shrinking cache is progress too.
+async fn wait_for_first_owners<E, Sleep: Future>(
+    mut left: Vec<&E>,
+    batch_time: Option<Duration>,
+    sleep: impl Fn(Duration) -> Sleep,
+    is_gone: impl Fn(&E) -> bool,
+    entry_bytes: impl Fn() -> Option<u64>,
+) -> Vec<&E> {
+    let wait = batch_time.map_or(UNTIMED_PEER_WAIT, |batch_time| PEER_WAIT.max(batch_time));
+    while !left.is_empty() {
+        let (before, bytes_before) = (left.len(), entry_bytes());
+        sleep(wait).await;
+        left.retain(|entry| !is_gone(entry));
+        let has_shrunk = batch_time.is_none() && entry_bytes() < bytes_before;
+        if left.len() == before && !has_shrunk {
+            break;
+        }
+    }
+    left
 }
 
 /// Returns the time that its slowest successful batch took, or `None` if the cache has nothing more to evict.
@@ -266,13 +280,9 @@ async fn evict_share<'e>(
     Some(slowest.min(PEER_WAIT_MAX))
 }
 
-fn find_cache(host: &impl Host, name: &str) -> Option<Cache> {
-    host.caches().into_iter().find(|cache| cache.name == name)
-}
-
 /// `None` if the cache has nothing more to evict.
 fn next_batch_bytes(host: &impl Host, name: &str) -> Option<u64> {
-    let Cache { size, bytes_max, .. } = find_cache(host, name)?;
+    let Cache { size, bytes_max, .. } = host.cache(name)?;
     let (limit, owners) = (host.reaping().cache_limit(name, bytes_max), host.layout().owners(0).count() as u64);
     (size.excess(limit) > 0).then(|| size.batch_bytes(limit, owners).min(BATCH_BYTES_MAX))
 }
@@ -306,7 +316,7 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
         sizes.push(size);
     }
     // An operator may have turned eviction off meanwhile.
-    if find_cache(host, name).is_none() {
+    if host.cache(name).is_none() {
         return false;
     }
     let outcomes = host.execute(deletes).await;
@@ -319,4 +329,38 @@ async fn evict_batch(host: &impl Host, name: &str, entries: Vec<&Entry>, is_gone
         }
     }
     is_answered
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready, time::Duration};
+
+    use futures_util::FutureExt;
+
+    use super::wait_for_first_owners;
+
+    /// The first owner evicts the entries 0 to 9, one every 50 ms. Returns after how many milliseconds another owner
+    /// steps in, and for which of its own victims.
+    fn step_in(victims: &[u64], batch_ms: Option<u64>) -> (u64, Vec<u64>) {
+        let now_ms = Cell::new(0);
+        let sleep = |wait: Duration| ready(now_ms.replace(now_ms.get() + wait.as_millis() as u64));
+        let evicted = || (now_ms.get() / 50).min(10);
+        let (is_gone, entry_bytes) = (|entry: &u64| *entry < evicted(), || Some(100 - evicted()));
+        let batch_time = batch_ms.map(Duration::from_millis);
+        let waiting = wait_for_first_owners(victims.iter().collect(), batch_time, sleep, is_gone, entry_bytes);
+        let left = waiting.now_or_never().expect("no sleep is pending");
+        (now_ms.get(), left.into_iter().copied().collect())
+    }
+
+    #[test]
+    fn an_owner_without_a_share_waits_until_the_cache_stops_shrinking() {
+        assert_eq!(step_in(&[20, 21], None), (600, vec![20, 21]));
+        assert_eq!(step_in(&[2, 3], None), (200, vec![]));
+    }
+
+    #[test]
+    fn an_owner_with_a_share_waits_only_while_its_victims_disappear() {
+        assert_eq!(step_in(&[0, 1, 20], Some(50)), (150, vec![20]));
+        assert_eq!(step_in(&[20], Some(1)), (10, vec![20]));
+    }
 }
