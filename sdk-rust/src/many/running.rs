@@ -2,6 +2,7 @@
 //! entries in flight, refills the window as they complete, and delivers all results together.
 
 use std::{
+    ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
     time::Instant,
 };
@@ -21,6 +22,10 @@ const WINDOW: usize = 4096;
 
 /// More entries are submitted when only this many are in flight.
 const REFILL: usize = WINDOW / 2;
+
+/// The most entries that are submitted with one lock and one look at the clock. A later call that waits for the lock
+/// loses only microseconds.
+const RUN: usize = 64;
 
 /// One result for each entry, in their order.
 pub(crate) type Replies = Vec<Result<Reply, Error>>;
@@ -90,12 +95,13 @@ impl<R: Receiver> RunningBatch<R> {
         let deadline = self.terms.until.deadline();
         loop {
             let mut unsent = lock(&self.unsent);
-            let at = unsent.next;
-            if at == unsent.operations.len() || lock(&self.results).in_flight >= WINDOW {
+            let room = WINDOW.saturating_sub(lock(&self.results).in_flight).min(RUN);
+            let run = unsent.next..unsent.operations.len().min(unsent.next + room);
+            if run.is_empty() {
                 break;
             }
-            unsent.next += 1;
-            self.submit(&mut unsent, at, deadline);
+            unsent.next = run.end;
+            self.submit(&mut unsent, run, deadline);
         }
         self.finish();
     }
@@ -113,18 +119,23 @@ impl<R: Receiver> RunningBatch<R> {
         Some(entries.map(|(reply, unsent)| reply.unwrap_or_else(|| Err(error(unsent.take())))).collect())
     }
 
-    fn submit(&self, unsent: &mut Unsent, at: usize, deadline: Instant) {
-        let Some((operation, this)) = unsent.operations[at].take().zip(self.this.upgrade()) else { return };
-        lock(&self.results).in_flight += 1;
-        let submitted = operation.and_then(|operation| {
-            if Instant::now() >= deadline {
-                return Err(never_sent());
+    /// Submits the entries of a run, except those that were submitted early.
+    fn submit(&self, unsent: &mut Unsent, run: Range<usize>, deadline: Instant) {
+        let Some(this) = self.this.upgrade() else { return };
+        lock(&self.results).in_flight += unsent.operations[run.clone()].iter().flatten().count();
+        let (handle, is_late) = (&self.terms.handle, Instant::now() >= deadline);
+        for at in run {
+            let Some(operation) = unsent.operations[at].take() else { continue };
+            let submitted = operation.and_then(|operation| {
+                if is_late {
+                    return Err(never_sent());
+                }
+                let (until, this) = ((deadline, unsent.trace.clone()), Arc::clone(&this));
+                handle.submit_as(handle.shared.config.level, self.number, operation, until, at as u64, this)
+            });
+            if let Err(error) = submitted {
+                self.complete(at as u64, Err(error));
             }
-            let (handle, until) = (&self.terms.handle, (deadline, unsent.trace.clone()));
-            handle.submit_as(handle.shared.config.level, self.number, operation, until, at as u64, this)
-        });
-        if let Err(error) = submitted {
-            self.complete(at as u64, Err(error));
         }
     }
 
@@ -135,7 +146,8 @@ impl<R: Receiver> RunningBatch<R> {
         let Some(replies) = results.replies.take_if(|_| is_complete) else { return };
         drop(results);
         lock(&self.unsent).trace = None;
-        self.receiver.deliver(replies.into_iter().flatten().collect());
+        // Unlike `flatten`, `map_while` reuses the vector's memory. No reply is missing.
+        self.receiver.deliver(replies.into_iter().map_while(|reply| reply).collect());
     }
 }
 
@@ -152,7 +164,7 @@ impl<R: Receiver> UnsentEntries for RunningBatch<R> {
             }
             unsent.forced += 1;
             self.terms.handle.shared.unsent.forced.fetch_add(1, Ordering::Relaxed);
-            self.submit(&mut unsent, *at, deadline);
+            self.submit(&mut unsent, *at..*at + 1, deadline);
         }
         unsent.index = Some(index);
         drop(unsent);
