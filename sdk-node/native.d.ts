@@ -218,6 +218,9 @@ export interface RingNode {
 /** The token that resumes a scan after this key. */
 export declare function scanCursor(bucket: string, group: Buffer | undefined | null, key: Uint8Array): string
 
+/** The numbers of a JSON document that a `number` would round, and the integers beyond `Number.MAX_SAFE_INTEGER`. */
+export declare function unsafeNumbers(json: string): Array<string>
+
 /** The version of the package. */
 export declare function version(): string
 

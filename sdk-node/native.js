@@ -906,5 +906,6 @@ module.exports.checkContext = nativeBinding.checkContext
 module.exports.keepUnknownFields = nativeBinding.keepUnknownFields
 module.exports.parseContext = nativeBinding.parseContext
 module.exports.scanCursor = nativeBinding.scanCursor
+module.exports.unsafeNumbers = nativeBinding.unsafeNumbers
 module.exports.version = nativeBinding.version
 module.exports.view = nativeBinding.view

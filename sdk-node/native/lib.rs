@@ -82,6 +82,16 @@ pub fn keep_unknown_fields(
     }
 }
 
+/// The numbers of a JSON document that a `number` would round, and the integers beyond `Number.MAX_SAFE_INTEGER`.
+#[napi(catch_unwind)]
+pub fn unsafe_numbers(json: String) -> Vec<String> {
+    let is_unsafe = |number: &&str| match number.contains(['.', 'e', 'E']) {
+        true => bridge::json::is_rounded(number),
+        false => !number.parse().is_ok_and(|integer: i64| integer.unsigned_abs() <= request::SAFE_INTEGER_MAX),
+    };
+    bridge::json::long_numbers(json.as_bytes()).into_iter().filter(is_unsafe).map(str::to_owned).collect()
+}
+
 /// The token that resumes a scan after this key.
 #[napi(catch_unwind)]
 pub fn scan_cursor(bucket: String, group: Option<Buffer>, key: &[u8]) -> String {

@@ -31,7 +31,7 @@ pub(crate) const ATOMIC: u8 = 5;
 pub(crate) const EACH_QUORUM: u8 = 6;
 
 /// `Number.MAX_SAFE_INTEGER`.
-const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
+pub(crate) const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
 /// One call that TypeScript makes.
 pub(crate) struct Call {

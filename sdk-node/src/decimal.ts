@@ -2,7 +2,7 @@
 
 import { wrongType } from './options.js';
 
-const NUMBER = /^(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
+const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
 
 /** A JSON number with all of its digits. To calculate with it, pass its `text` to a decimal library. */
 export class Decimal {
@@ -30,21 +30,4 @@ export class Decimal {
   valueOf(): never {
     throw new TypeError(`the Decimal ${this.text} has no arithmetic; pass its text to a decimal library or to Number`);
   }
-}
-
-/** Whether a JSON number is written with the same value after a `number` has held it. */
-export function survivesAsNumber(text: string): boolean {
-  const written = String(Number(text));
-  return written === text || normalized(written) === normalized(text);
-}
-
-/** The significant digits and their exponent. Infinities have none. */
-function normalized(text: string): string | undefined {
-  const [, sign, whole, fraction = '', exponent = '0'] = NUMBER.exec(text) ?? [];
-  if (whole === undefined) {
-    return undefined;
-  }
-  const digits = `${whole}${fraction}`.replace(/^0+/, '');
-  const length = [...digits].findLastIndex((digit) => digit !== '0') + 1;
-  return length === 0 ? '0' : `${sign}${digits.slice(0, length)}e${Number(exponent) - fraction.length + digits.length}`;
 }

@@ -5,7 +5,8 @@
 
 import { types } from 'node:util';
 
-import { Decimal, survivesAsNumber } from './decimal.js';
+import { Decimal } from './decimal.js';
+import { native } from './native.js';
 import { wrongType } from './options.js';
 
 /** Any JSON value. */
@@ -30,29 +31,29 @@ const MAY_BE_LONG = /[\d.]{16}|[eE][+-]?\d{3}/;
 
 const INTEGER = /^-?\d+$/;
 
+/** A string without such characters is written as it is, between quotes. */
+const MAY_BE_ESCAPED = /[^ !#-[\]-\ud7ff]/;
+
 export function stringifyJson(value: unknown): string {
-  return stringifyDefined(value, '', new Set());
+  return stringifyDefined(value, '', []);
 }
 
 export function parseJson(json: string, options?: JsonOptions): unknown {
-  if (!MAY_BE_LONG.test(json)) {
+  const unsafe = MAY_BE_LONG.test(json) ? native.unsafeNumbers(json) : [];
+  if (unsafe.length === 0) {
     return JSON.parse(json);
   }
+  const texts = new Set(unsafe);
   return JSON.parse(json, (_name: string, item: unknown, { source = '' }: { source?: string } = {}): unknown =>
-    typeof item !== 'number' || isNumber(source, options) ? item : longNumber(source, options),
+    typeof item === 'number' && texts.has(source) ? unsafeNumber(source, options) : item,
   );
 }
 
-/** Whether a JSON number is read as a `number`. */
-function isNumber(text: string, options: JsonOptions | undefined): boolean {
-  if (INTEGER.test(text)) {
-    return Number.isSafeInteger(Number(text));
-  }
-  return options?.numbers === 'float' ? Number.isFinite(Number(text)) : survivesAsNumber(text);
-}
-
-function longNumber(text: string, options: JsonOptions | undefined): bigint | Decimal {
+function unsafeNumber(text: string, options: JsonOptions | undefined): number | bigint | Decimal {
   const isInteger = INTEGER.test(text);
+  if (!isInteger && options?.numbers === 'float' && Number.isFinite(Number(text))) {
+    return Number(text);
+  }
   if (isInteger && options?.bigint) {
     return BigInt(text);
   }
@@ -66,7 +67,7 @@ function longNumber(text: string, options: JsonOptions | undefined): bigint | De
   );
 }
 
-function stringifyDefined(value: unknown, name: string, parents: Set<object>): string {
+function stringifyDefined(value: unknown, name: string | number, parents: object[]): string {
   const json = stringify(value, name, parents);
   if (json === undefined) {
     throw notJson(value);
@@ -75,35 +76,48 @@ function stringifyDefined(value: unknown, name: string, parents: Set<object>): s
 }
 
 /** Returns `undefined` for `undefined`, which an object omits. */
-function stringify(given: unknown, name: string, parents: Set<object>): string | undefined {
+function stringify(given: unknown, name: string | number, parents: object[]): string | undefined {
   if (given instanceof Decimal) {
     return given.text;
+  }
+  const value = typeof given === 'object' && given !== null ? converted(given, name) : given;
+  if (typeof value === 'string') {
+    return stringifyString(value);
+  }
+  if (typeof value === 'number') {
+    return stringifyNumber(value);
+  }
+  if (value === undefined) {
+    return undefined;
+  }
+  if (value === null || typeof value === 'boolean' || typeof value === 'bigint') {
+    return String(value);
+  }
+  if (typeof value !== 'object' || !(Array.isArray(value) || isRecord(value))) {
+    throw notJson(value);
+  }
+  if (parents.includes(value)) {
+    throw new TypeError('value: a circular structure cannot be written as JSON');
+  }
+  parents.push(value);
+  const json = Array.isArray(value) ? stringifyArray(value, parents) : stringifyObject(value, parents);
+  parents.pop();
+  return json;
+}
+
+/** Applies `toJSON`, and unwraps a boxed primitive. */
+function converted(given: object, name: string | number): unknown {
+  const prototype: unknown = Object.getPrototypeOf(given);
+  // The tests of `types` are native calls, which most objects don't need.
+  if ((prototype === Object.prototype || prototype === Array.prototype) && !hasToJson(given)) {
+    return given;
   }
   // Their `toJSON` gives an object of numbers, and `null`.
   if (Buffer.isBuffer(given) || (types.isDate(given) && Number.isNaN(given.getTime()))) {
     throw notJson(given);
   }
-  const converted = hasToJson(given) ? given.toJSON(name) : given;
-  const value: unknown = types.isBoxedPrimitive(converted) ? converted.valueOf() : converted;
-  if (typeof value === 'bigint') {
-    return String(value);
-  }
-  if (typeof value === 'number') {
-    return stringifyNumber(value);
-  }
-  if (value === undefined || value === null || typeof value === 'string' || typeof value === 'boolean') {
-    return JSON.stringify(value);
-  }
-  if (typeof value !== 'object' || !(Array.isArray(value) || isRecord(value))) {
-    throw notJson(value);
-  }
-  if (parents.has(value)) {
-    throw new TypeError('value: a circular structure cannot be written as JSON');
-  }
-  parents.add(value);
-  const json = Array.isArray(value) ? stringifyArray(value, parents) : stringifyObject(value, parents);
-  parents.delete(value);
-  return json;
+  const value = hasToJson(given) ? given.toJSON(String(name)) : given;
+  return types.isBoxedPrimitive(value) ? value.valueOf() : value;
 }
 
 /** Whether an object's properties are its data, unlike those of a `Map`, an `Error` or a class with only private fields. */
@@ -127,19 +141,27 @@ function stringifyNumber(value: number): string {
   return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : String(value);
 }
 
-function stringifyArray(items: readonly unknown[], parents: Set<object>): string {
-  return `[${Array.from(items, (item, at) => stringifyDefined(item, String(at), parents)).join(',')}]`;
+function stringifyString(value: string): string {
+  return MAY_BE_ESCAPED.test(value) ? JSON.stringify(value) : `"${value}"`;
 }
 
-function stringifyObject(object: object, parents: Set<object>): string {
-  const members: string[] = [];
-  for (const [name, item] of Object.entries(object).sort(([one], [other]) => byCodePoint(one, other))) {
-    const json = stringify(item, name, parents);
+function stringifyArray(items: readonly unknown[], parents: object[]): string {
+  let json = '[';
+  for (let at = 0; at < items.length; at += 1) {
+    json += `${at === 0 ? '' : ','}${stringifyDefined(items[at], at, parents)}`;
+  }
+  return `${json}]`;
+}
+
+function stringifyObject(object: object, parents: object[]): string {
+  let members = '';
+  for (const name of Object.keys(object).sort(byCodePoint)) {
+    const json = stringify((object as Record<string, unknown>)[name], name, parents);
     if (json !== undefined) {
-      members.push(`${JSON.stringify(name)}:${json}`);
+      members += `${members === '' ? '' : ','}${stringifyString(name)}:${json}`;
     }
   }
-  return `{${members.join(',')}}`;
+  return `{${members}}`;
 }
 
 /** The order of Rust and Python. JavaScript's own compares UTF-16 units, which differs above U+FFFF. */

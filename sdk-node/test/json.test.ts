@@ -72,3 +72,19 @@ it('ordinary floats are numbers, and one that would be rounded needs a choice', 
   assert.equal(codecs.json(undefined, { numbers: 'float' }).decode(Buffer.from('0.10000000000000000001')), 0.1);
   assert.throws(() => Number(new codecs.Decimal('1')), /no arithmetic/);
 });
+
+it('every character is escaped as by JSON.stringify, in names and in values', () => {
+  for (const code of [...Array(0x100).keys(), 0x2028, 0xd7ff, 0xd800, 0xdfff, 0xe000, 0x1f600]) {
+    const text = String.fromCodePoint(code);
+    assert.equal(json.encode({ [text]: [text] }), JSON.stringify({ [text]: [text] }));
+  }
+});
+
+it('a document whose long numbers are all exact is parsed without a reviver', (context) => {
+  const value = { id: '12345678901234567890', path: '\\', share: 1 / 7 };
+  const bytes = Buffer.from(json.encode(value));
+  const parse = context.mock.method(JSON, 'parse');
+  assert.deepEqual(json.decode(bytes), value);
+  const argumentCounts = parse.mock.calls.map((call) => call.arguments.length);
+  assert.deepEqual(argumentCounts, [1]);
+});

@@ -41,6 +41,7 @@ mod call;
 mod dispatch;
 mod events;
 mod groups;
+pub mod json;
 pub mod log;
 mod outbox;
 mod pages;
