@@ -12,7 +12,7 @@ import type { OptionNames } from './unknown-options.js';
 export interface Scope {
   readonly bridge: Bridge;
   readonly defaults: Defaults;
-  readonly format: Pick<Format<unknown>, 'decodeWith'>;
+  readonly format: Pick<Format<unknown>, 'undecodable'>;
 }
 
 /**

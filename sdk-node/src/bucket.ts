@@ -226,14 +226,18 @@ export abstract class Keyspace<T = Buffer> {
   putMany(entries: PutEntries<T>, options?: PutManyOptions & BatchOptions): Promise<Array<Stored | QuorateError>> {
     const read = (): Put[] => {
       const ttlMs = milliseconds('ttlMs', options?.ttlMs) || this.defaults.ttlMs;
+      const put = (key: Key, value: Input<T>, own?: Pick<PutOptions, 'context' | 'ttlMs'>): Put =>
+        putOf(kept(textOf('key', key)), kept(this.format.encode('value', value)), own, own && 'ttlMs' in own ? 0 : ttlMs);
       return itemsOf<readonly [Key, Input<T>] | PutEntry<T>, Put>('entries', entries, (entry) => {
-        if (typeof entry !== 'object' || entry === null || (Array.isArray(entry) && entry.slice(2).some(isPutOption))) {
+        if (Array.isArray(entry) && (entry.length <= 2 || !entry.slice(2).some(isPutOption))) {
+          return put(entry[0], entry[1]);
+        }
+        if (typeof entry !== 'object' || entry === null || Array.isArray(entry)) {
           throw wrongType('entry', 'a [key, value] pair or a { key, value } object', entry);
         }
-        const { key, value, ...rest } = Array.isArray(entry) ? { key: entry[0], value: entry[1] } : (entry as PutEntry<T>);
+        const { key, value, ...rest } = entry as PutEntry<T>;
         names.PUT_ENTRY.check(rest);
-        const put = putOf(key, this.format.encode('value', value), rest, 'ttlMs' in rest ? 0 : ttlMs);
-        return { ...put, key: kept(put.key), value: kept(put.value) };
+        return put(key, value, rest);
       });
     };
     return ask(this, Opcode.PutMany, names.PUT_MANY_OPTIONS, options, many(options, readStored), () => [read()]);

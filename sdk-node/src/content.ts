@@ -28,7 +28,11 @@ export function contentOf(values: readonly Buffer[]): Content | undefined {
 }
 
 /** Converts a list of names and values in turn. */
-export function pairs<V, U>(texts: readonly V[], convert: (value: V, name: string) => U): [string, U][] {
-  const pair = (name: string, value: V): [string, U] => [name, convert(value, name)];
-  return texts.flatMap((value, at): [string, U][] => (at % 2 === 0 ? [] : [pair(String(texts[at - 1]), value)]));
+export function pairs<U>(texts: readonly string[], convert: (value: string, name: string) => U): [string, U][] {
+  const all: [string, U][] = [];
+  for (let at = 1; at < texts.length; at += 2) {
+    const name = texts[at - 1] ?? '';
+    all.push([name, convert(texts[at] ?? '', name)]);
+  }
+  return all;
 }

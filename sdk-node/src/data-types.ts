@@ -12,7 +12,7 @@ import { Change, DataType, Opcode } from './generated/codes.js';
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
 import { integer, itemCount, milliseconds, wellFormed, wrongType } from './options.js';
 import type { EditOptions, IdempotencyOptions, Key, ReadOptions, WriteOptions } from './options.js';
-import { type Reply, readValues } from './reply.js';
+import { type Reply, readTexts } from './reply.js';
 import { type Edit, itemsOf, kept, textOf } from './request.js';
 import { CALL_OPTIONS, EDIT_OPTIONS, MAP_CHANGES, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
@@ -50,7 +50,7 @@ export class Counter {
   get(options: AsBigInt): Promise<bigint>;
   get(options?: ViewOptions): Promise<number | bigint>;
   get(options?: ViewOptions): Promise<number | bigint> {
-    return this.#key.view(options, ([total = Buffer.from('0')]) => this.#key.integer(total, options));
+    return this.#key.view(options, ([total = '0']) => this.#key.integer(total, options));
   }
 
   /** Deletes the counter. Concurrent increments survive. */
@@ -84,7 +84,7 @@ export class ReplicatedSet {
 
   /** Reads the members, in byte order. An absent key is an empty set. */
   get(options?: ReadOptions): Promise<Set<string>> {
-    return this.#key.view(options, (members) => new Set(members.map(String)));
+    return this.#key.view(options, (members) => new Set(members));
   }
 
   /** Deletes the set. Concurrent additions survive. */
@@ -190,22 +190,30 @@ export class TypedKey {
     return this.#edit(CALL_OPTIONS, options, () => [[[Change.Clear]], 0]);
   }
 
-  view<U>(options: ViewOptions | undefined, convert: (texts: Buffer[]) => U): Promise<U> {
-    const read = (reply: Reply): U => convert(readValues(reply));
+  view<U>(options: ViewOptions | undefined, convert: (texts: string[]) => U): Promise<U> {
+    const read = (reply: Reply): U => convert(readTexts(reply));
     return ask(this.#scope, Opcode.View, VIEW_OPTIONS, options, read, () => [this.key, this.#type]);
   }
 
   top(count: number, options: ViewOptions | undefined): Promise<[string, number | bigint][]> {
-    const read = (reply: Reply) => pairs(readValues(reply), (total) => this.integer(total, options));
+    const read = (reply: Reply) => pairs(readTexts(reply), (total) => this.integer(total, options));
     return ask(this.#scope, Opcode.Top, VIEW_OPTIONS, options, read, () => [this.key, itemCount('count', count)]);
   }
 
-  json(json: Buffer, options: JsonOptions | undefined): unknown {
-    return this.#scope.format.decodeWith(this.key, json, (bytes) => parseJson(bytes.toString(), options));
+  json(json: string, options: JsonOptions | undefined): unknown {
+    try {
+      return parseJson(json, options);
+    } catch (cause) {
+      throw this.#scope.format.undecodable(this.key, json, cause);
+    }
   }
 
-  integer(digits: Buffer, options: JsonOptions | undefined): number | bigint {
-    return options?.bigint ? BigInt(digits.toString()) : Number(this.json(digits, undefined));
+  integer(digits: string, options: JsonOptions | undefined): number | bigint {
+    if (options?.bigint) {
+      return BigInt(digits);
+    }
+    const number = Number(digits);
+    return Number.isSafeInteger(number) ? number : Number(this.json(digits, undefined));
   }
 
   #edit(known: OptionNames, options: EditOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {

@@ -57,12 +57,17 @@ export class Format<T> {
     try {
       return decode(bytes);
     } catch (cause) {
-      const { bucket, group } = this;
-      const place = `${group === undefined ? '' : `group ${quoted(group)} of `}bucket ${bucket}`;
-      const message = `the value of key ${quoted(key)} in ${place} cannot be decoded: ${reasonOf(cause)}`;
-      const stored = { bucket, group, key: Buffer.from(key), bytes: Buffer.from(bytes) };
-      throw new DecodeError(message, { code: ErrorCode.Decode, ...stored, cause });
+      throw this.undecodable(key, bytes, cause);
     }
+  }
+
+  /** The error for a stored value that could not be decoded. */
+  undecodable(key: Key, value: Value, cause: unknown): DecodeError {
+    const { bucket, group } = this;
+    const place = `${group === undefined ? '' : `group ${quoted(group)} of `}bucket ${bucket}`;
+    const message = `the value of key ${quoted(key)} in ${place} cannot be decoded: ${reasonOf(cause)}`;
+    const stored = { bucket, group, key: Buffer.from(key), bytes: Buffer.from(value) };
+    return new DecodeError(message, { code: ErrorCode.Decode, ...stored, cause });
   }
 
   /** Merges concurrent values into one. */

@@ -89,6 +89,14 @@ export class Sibling {
  * and `siblings` still work then, so the value can be inspected and replaced.
  */
 export class Found<T = Buffer> {
+  /** Shared by all results, because each new getter would give its object a hidden class of its own. */
+  static readonly #DECODED_VALUES: PropertyDescriptor = {
+    get(this: Found<unknown>): readonly unknown[] {
+      return this.#decoded();
+    },
+    enumerable: true,
+  };
+
   /** All concurrent values, oldest first. There is always at least one. */
   declare readonly values: readonly T[];
   readonly #stored: readonly Buffer[];
@@ -97,6 +105,7 @@ export class Found<T = Buffer> {
   readonly #format: Format<T>;
   readonly #key: Key;
   #value: T | undefined;
+  #values: readonly T[] | undefined;
   #siblings: readonly Sibling[] | undefined;
   #context: Context | undefined;
   #receipt: Receipt | undefined;
@@ -112,7 +121,7 @@ export class Found<T = Buffer> {
     if (format.codec === undefined) {
       this.values = this.#stored as readonly T[];
     } else {
-      this.#decodeOnAccess();
+      Object.defineProperty(this, 'values', Found.#DECODED_VALUES);
     }
   }
 
@@ -176,10 +185,8 @@ export class Found<T = Buffer> {
     return shown('Found', { siblings, context, receipt }, options);
   }
 
-  #decodeOnAccess(): void {
-    let values: readonly T[] | undefined;
-    const get = (): readonly T[] => (values ??= this.#stored.map((bytes) => this.#format.decode(this.#key, bytes)));
-    Object.defineProperty(this, 'values', { get, enumerable: true });
+  #decoded(): readonly T[] {
+    return (this.#values ??= this.#stored.map((bytes) => this.#format.decode(this.#key, bytes)));
   }
 
   #bytes(): Buffer {

@@ -468,7 +468,7 @@ export function wellFormed(name: string, text: string): string {
   if (typeof text !== 'string') {
     throw wrongType(name, 'a string', text);
   }
-  if (/\p{Surrogate}/u.test(text)) {
+  if (!text.isWellFormed()) {
     throw wrongType(name, 'a string without lone surrogates', text);
   }
   return text;

@@ -10,7 +10,7 @@ import { readStored, type Stored } from './found.js';
 import { Opcode } from './generated/codes.js';
 import { integer, itemCount, milliseconds, wellFormed } from './options.js';
 import type { EditOptions, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
-import { type Reply, readCount, readValues } from './reply.js';
+import { type Reply, readCount, readTexts } from './reply.js';
 import { CALL_OPTIONS, CHANGE_OPTIONS, GROUP_OPTIONS, TOP_OPTIONS, VIEW_OPTIONS } from './unknown-options.js';
 
 /** Consecutive members of a ranking with their scores, the highest first. */
@@ -67,7 +67,7 @@ export class Ranking {
   setBest(member: string, score: bigint, options?: PutManyOptions): Promise<bigint>;
   setBest(member: string, score: number | bigint, options?: PutManyOptions): Promise<number | bigint> {
     const read = (reply: Reply): number | bigint =>
-      this.#key(member).integer(Buffer.concat(readValues(reply)), { bigint: typeof score === 'bigint' });
+      this.#key(member).integer(readTexts(reply).join(''), { bigint: typeof score === 'bigint' });
     const wanted = (): NewScore => this.#newScore(member, score, options);
     return ask(this.#group, Opcode.RankingSetBest, CHANGE_OPTIONS, options, read, wanted);
   }
@@ -85,7 +85,7 @@ export class Ranking {
   score(member: string, options?: ViewOptions): Promise<number | bigint | null>;
   score(member: string, options?: ViewOptions): Promise<number | bigint | null> {
     const read = (reply: Reply): number | bigint | null => {
-      const [score] = readValues(reply);
+      const [score] = readTexts(reply);
       return score === undefined ? null : this.#key(member).integer(score, options);
     };
     return ask(this.#group, Opcode.RankingScore, VIEW_OPTIONS, options, read, () => [wellFormed('member', member)]);
@@ -97,7 +97,7 @@ export class Ranking {
   top(limit: number, options: TopOptions & AsBigInt): Promise<RankingPage<bigint>>;
   top(limit: number, options?: TopOptions): Promise<RankingPage<number | bigint>>;
   top(limit: number, options?: TopOptions): Promise<RankingPage<number | bigint>> {
-    const read = (reply: Reply): RankingPage<number | bigint> => this.#page(readValues(reply), options);
+    const read = (reply: Reply): RankingPage<number | bigint> => this.#page(readTexts(reply), options);
     const wanted = (): [number, string] => [itemCount('limit', limit), wellFormed('after', options?.after ?? '')];
     return ask(this.#group, Opcode.RankingTop, TOP_OPTIONS, options, read, wanted);
   }
@@ -112,8 +112,8 @@ export class Ranking {
   around(member: string, count?: number, options?: ViewOptions): Promise<Neighbors<number | bigint>>;
   around(member: string, count = 5, options?: ViewOptions): Promise<Neighbors<number | bigint>> {
     const read = (reply: Reply): Neighbors<number | bigint> => {
-      const [rank, ...texts] = readValues(reply);
-      const value = Number(rank?.toString()) || null;
+      const [rank, ...texts] = readTexts(reply);
+      const value = Number(rank) || null;
       return Object.defineProperty(this.#page(texts, options), 'firstRank', { value }) as Neighbors<number | bigint>;
     };
     const wanted = (): [string, number] => [wellFormed('member', member), itemCount('count', count)];
@@ -123,8 +123,8 @@ export class Ranking {
   /** Reads a member's position in the order of `top`, counted from 1, or `null` if it is not a member. */
   rank(member: string, options?: ReadOptions): Promise<number | null> {
     const read = (reply: Reply): number | null => {
-      const [rank] = readValues(reply);
-      return rank === undefined ? null : Number(rank.toString());
+      const [rank] = readTexts(reply);
+      return rank === undefined ? null : Number(rank);
     };
     return ask(this.#group, Opcode.RankingRank, CALL_OPTIONS, options, read, () => [wellFormed('member', member)]);
   }
@@ -143,10 +143,10 @@ export class Ranking {
     return `Ranking(${inspect(this.#group.bucketName)}, ${inspect(this.#group.name.toString())})`;
   }
 
-  #page([token, ...texts]: Buffer[], options: ViewOptions | undefined): RankingPage<number | bigint> {
+  #page([token, ...texts]: string[], options: ViewOptions | undefined): RankingPage<number | bigint> {
     const entries = pairs(texts, (score, member) => this.#key(member).integer(score, options));
     // Not enumerable, so that a page equals a plain array of its entries.
-    return Object.defineProperty(entries, 'next', { value: token?.toString() || null }) as RankingPage<number | bigint>;
+    return Object.defineProperty(entries, 'next', { value: token || null }) as RankingPage<number | bigint>;
   }
 
   #newScore(member: string, score: number | bigint, options: PutManyOptions | undefined): NewScore {

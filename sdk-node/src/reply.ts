@@ -24,16 +24,14 @@ export interface Frame {
 
 /** A cursor over one reply. */
 export class Reply {
-  readonly #bytes: Buffer;
-  readonly #view: DataView;
+  readonly #frame: Frame;
   readonly #start: number;
   readonly #apart: readonly Buffer[];
   #at: number;
   #apartAt = 0;
 
   constructor(frame: Frame, start: number, apart: readonly Buffer[]) {
-    this.#bytes = frame.bytes;
-    this.#view = frame.view;
+    this.#frame = frame;
     this.#start = start;
     this.#at = start;
     this.#apart = apart;
@@ -51,43 +49,43 @@ export class Reply {
     const [length, apart] = [this.u32(), this.u32()];
     const kind: Kind = this.u8();
     const values = apart === 0 ? NOTHING_APART : this.#apart.slice(this.#apartAt, this.#apartAt + apart);
-    const part = new Reply({ bytes: this.#bytes, view: this.#view }, this.#at, values);
+    const part = new Reply(this.#frame, this.#at, values);
     this.#at += length;
     this.#apartAt += apart;
     return [kind, part];
   }
 
   u8(): number {
-    return this.#view.getUint8(this.#at++);
+    return this.#frame.view.getUint8(this.#at++);
   }
 
   u16(): number {
-    const number = this.#view.getUint16(this.#at, true);
+    const number = this.#frame.view.getUint16(this.#at, true);
     this.#at += 2;
     return number;
   }
 
   u32(): number {
-    const number = this.#view.getUint32(this.#at, true);
+    const number = this.#frame.view.getUint32(this.#at, true);
     this.#at += 4;
     return number;
   }
 
   u64(): bigint {
-    const number = this.#view.getBigUint64(this.#at, true);
+    const number = this.#frame.view.getBigUint64(this.#at, true);
     this.#at += 8;
     return number;
   }
 
   f64(): number {
-    const number = this.#view.getFloat64(this.#at, true);
+    const number = this.#frame.view.getFloat64(this.#at, true);
     this.#at += 8;
     return number;
   }
 
   /** The next `length` bytes, in memory shared by all replies that were drained together. */
   bytes(length: number): Buffer {
-    const bytes = this.#bytes.subarray(this.#at, this.#at + length);
+    const bytes = this.#frame.bytes.subarray(this.#at, this.#at + length);
     this.#at += length;
     return bytes;
   }
@@ -96,6 +94,12 @@ export class Reply {
   value(): Buffer {
     const length = this.u32();
     return length === APART ? this.#apart[this.#apartAt++]! : this.bytes(length);
+  }
+
+  /** The next value as UTF-8 text, without a buffer of its own. */
+  valueText(): string {
+    const length = this.u32();
+    return length === APART ? this.#apart[this.#apartAt++]!.toString() : this.#utf8(length);
   }
 
   /** Skips what {@link Reply.value} would read. */
@@ -116,12 +120,7 @@ export class Reply {
   /** Text that may be missing. */
   text(): string | undefined {
     const length = this.u32();
-    if (length === NONE) {
-      return undefined;
-    }
-    const text = this.#bytes.toString('utf8', this.#at, this.#at + length);
-    this.#at += length;
-    return text;
+    return length === NONE ? undefined : this.#utf8(length);
   }
 
   /** So many items. */
@@ -142,6 +141,12 @@ export class Reply {
     const counts = need > 0 ? { need, got } : {};
     return errorOfKind(kind, message, { code, ...flags, ...story, ...counts });
   }
+
+  #utf8(length: number): string {
+    const text = this.#frame.bytes.toString('utf8', this.#at, this.#at + length);
+    this.#at += length;
+    return text;
+  }
 }
 
 /** Reads a reply that is a list of values. */
@@ -149,7 +154,12 @@ export function readValues(reply: Reply): Buffer[] {
   return reply.list(reply.u32(), () => reply.value());
 }
 
+/** Reads a reply that is a list of values, each of which is text. */
+export function readTexts(reply: Reply): string[] {
+  return reply.list(reply.u32(), () => reply.valueText());
+}
+
 /** Reads a reply that is one decimal number. */
 export function readCount(reply: Reply): number {
-  return Number(String(readValues(reply)[0]));
+  return Number(readTexts(reply)[0]);
 }

@@ -188,12 +188,17 @@ export function itemsOf<T, U>(name: string, items: Iterable<T>, read: (item: T) 
   if (typeof items === 'string' || types.isUint8Array(items) || typeof items?.[Symbol.iterator] !== 'function') {
     throw wrongType(name, 'an iterable', items);
   }
-  return Array.from(items, (item) => read(item));
+  // Several times as fast as `Array.from` with a function.
+  const all: U[] = [];
+  for (const item of items) {
+    all.push(read(item));
+  }
+  return all;
 }
 
 /** A copy of bytes that may change while the rest of a batch is read: a generator may reuse its buffer. */
 export function kept<T extends string | Uint8Array>(text: T): T | Buffer {
-  return types.isUint8Array(text) ? Buffer.from(text) : text;
+  return typeof text === 'string' ? text : Buffer.from(text);
 }
 
 /** Encodes requests, one after the other. */
