@@ -15,6 +15,7 @@ use crate::{
     client_bucket::ClientBucket,
     error,
     found::{Absent, Found, Stored},
+    packer::Packer,
     scanned::Scanned,
     updated::Updated,
     values::{self, Names},
@@ -42,22 +43,23 @@ pub(crate) struct Conversion<'a, 'py> {
     pub(crate) py: Python<'py>,
     pub(crate) names: &'a Names,
     pub(crate) bucket: &'a ClientBucket,
+    pub(crate) packer: Packer,
 }
 
 impl<'py> Conversion<'_, 'py> {
     /// Converts an answer into a Python object.
-    pub(crate) fn object(&self, answer: Answer, shape: Shape) -> PyResult<Bound<'py, PyAny>> {
+    pub(crate) fn object(&mut self, answer: Answer, shape: Shape) -> PyResult<Bound<'py, PyAny>> {
         static PAGE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = self.py;
         match (answer, shape) {
             (Answer::Read(Lookup::Absent(absent)), Shape::Lookup(_)) => {
-                Ok(Bound::new(py, Absent::new(&absent, self.names))?.into_any())
+                Ok(Bound::new(py, Absent::new(absent, self.names, &mut self.packer))?.into_any())
             }
             (Answer::Read(lookup), Shape::Found(key) | Shape::Lookup(key)) => self.found((lookup, key)),
             (Answer::Exists(exists), _) => Ok(PyBool::new(py, exists).to_owned().into_any()),
             (Answer::Stored(stored), _) => self.stored(stored),
             (Answer::Updated(Some(updated)), Shape::Decoded(key)) => {
-                let stored = pyo3::PyClassInitializer::from(Stored::new(&updated.stored, self.names));
+                let stored = pyo3::PyClassInitializer::from(Stored::new(updated.stored, self.names, &mut self.packer));
                 let updated = Updated::new(py, &updated.values, self.bucket.format(), self.bucket.origin(key));
                 Ok(Bound::new(py, stored.add_subclass(updated))?.into_any())
             }
@@ -98,36 +100,38 @@ impl<'py> Conversion<'_, 'py> {
         }
     }
 
-    fn found(&self, (lookup, key): (Lookup, Bytes)) -> PyResult<Bound<'py, PyAny>> {
+    fn found(&mut self, (lookup, key): (Lookup, Bytes)) -> PyResult<Bound<'py, PyAny>> {
         let py = self.py;
         let Lookup::Found(found) = lookup else { return Ok(PyNone::get(py).to_owned().into_any()) };
-        let found = Found::new(py, &found, self.names, self.bucket.format(), self.bucket.origin(key));
+        let found = Found::new(py, found, self.names, self.bucket.format(), self.bucket.origin(key), &mut self.packer);
         Ok(Bound::new(py, found)?.into_any())
     }
 
-    fn stored(&self, stored: quorate::Stored) -> PyResult<Bound<'py, PyAny>> {
-        Ok(Bound::new(self.py, Stored::new(&stored, self.names))?.into_any())
+    fn stored(&mut self, stored: quorate::Stored) -> PyResult<Bound<'py, PyAny>> {
+        Ok(Bound::new(self.py, Stored::new(stored, self.names, &mut self.packer))?.into_any())
     }
 
-    fn scanned(&self, page: Vec<quorate::Scanned>) -> PyResult<Bound<'py, PyAny>> {
-        let page = page.into_iter().map(|scanned| Scanned::new(self.py, scanned, self.names, self.bucket.format()));
-        Ok(PyList::new(self.py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
+    fn scanned(&mut self, page: Vec<quorate::Scanned>) -> PyResult<Bound<'py, PyAny>> {
+        let (py, format) = (self.py, self.bucket.format());
+        let page = page.into_iter().map(|scanned| Scanned::new(py, scanned, self.names, format, &mut self.packer));
+        Ok(PyList::new(py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
     }
 
     /// Builds a list with one item per result: its value, or its exception. Raises `failure` with that list, if given.
     fn each<T>(
-        &self,
+        &mut self,
         results: impl Iterator<Item = Result<T, Error>>,
         failure: Option<Error>,
-        convert: fn(&Self, T) -> PyResult<Bound<'py, PyAny>>,
+        convert: fn(&mut Self, T) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
+        let py = self.py;
         let object = |result| match result {
             Ok(value) => convert(self, value),
-            Err(error) => error::exception(self.py, &error),
+            Err(error) => error::exception(py, &error),
         };
-        let objects = PyList::new(self.py, results.map(object).collect::<PyResult<Vec<_>>>()?)?;
+        let objects = PyList::new(py, results.map(object).collect::<PyResult<Vec<_>>>()?)?;
         let Some(failure) = failure else { return Ok(objects.into_any()) };
-        let exception = error::exception(self.py, &failure)?;
+        let exception = error::exception(py, &failure)?;
         exception.setattr("results", objects)?;
         Err(PyErr::from_value(exception))
     }

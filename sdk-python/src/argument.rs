@@ -9,8 +9,8 @@ use pyo3::{
     exceptions::PyTypeError,
     sync::PyOnceLock,
     types::{
-        PyAnyMethods, PyBool, PyByteArray, PyByteArrayMethods, PyBytes, PyBytesMethods, PyMapping, PyMappingMethods,
-        PyMemoryView, PyString, PyStringMethods, PyTypeMethods,
+        PyAnyMethods, PyBool, PyByteArray, PyByteArrayMethods, PyBytes, PyBytesMethods, PyDict, PyDictMethods,
+        PyMapping, PyMappingMethods, PyMemoryView, PyString, PyStringMethods, PyTypeMethods,
     },
 };
 use quorate::{
@@ -18,7 +18,7 @@ use quorate::{
     bridge::{self, CallOptions, DeleteEntry, PutEntry},
 };
 
-use crate::{context::Context, error, format::Format};
+use crate::{context::Context, error, format::Format, packer::Packer};
 
 /// An optional argument as the interpreter passes it. `None` selects the bucket's default.
 pub(crate) type Optional<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
@@ -29,11 +29,16 @@ pub(crate) type Optional<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
 /// Other objects with the buffer protocol are refused. Their memory is not their value: a NumPy integer would be stored
 /// in the machine's byte order, and an array of objects as addresses.
 pub(crate) fn data(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
+    packed_data(object, what, &mut Packer::default())
+}
+
+/// Like [`data`], for one of many keys or values.
+fn packed_data(object: &Bound<'_, PyAny>, what: &str, packer: &mut Packer) -> PyResult<Bytes> {
     if let Ok(bytes) = object.cast::<PyBytes>() {
-        return Ok(Bytes::copy_from_slice(bytes.as_bytes()));
+        return Ok(packer.copy(bytes.as_bytes()));
     }
     if let Ok(text) = object.cast::<PyString>() {
-        return Ok(Bytes::copy_from_slice(text.to_str()?.as_bytes()));
+        return Ok(packer.copy(text.to_str()?.as_bytes()));
     }
     if let Ok(bytes) = object.cast::<PyByteArray>() {
         return Ok(bytes.to_vec().into());
@@ -207,7 +212,8 @@ pub(crate) fn keys(keys: &Bound<'_, PyAny>) -> PyResult<Vec<Bytes>> {
     if keys.is_instance_of::<PyString>() || keys.is_instance_of::<PyBytes>() {
         return Err(PyTypeError::new_err("keys: expected an iterable of keys, not a single key"));
     }
-    keys.try_iter()?.map(|key| data(&key?, "key")).collect()
+    let mut packer = Packer::default();
+    keys.try_iter()?.map(|key| packed_data(&key?, "key", &mut packer)).collect()
 }
 
 /// The entries for `put_many`: a mapping, or tuples of key, value and optionally a context.
@@ -216,12 +222,24 @@ pub(crate) fn put_entries(
     ttl: Option<Duration>,
     format: &Format,
 ) -> PyResult<Vec<PutEntry>> {
+    let mut packer = Packer::default();
+    let mut put = |key: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>, context: Optional<'_, '_>| {
+        let key = packed_data(key, "key", &mut packer)?;
+        let value = match format.codec {
+            None => packed_data(value, "value", &mut packer)?,
+            Some(_) => format.encode(value, "value")?,
+        };
+        Ok(PutEntry { key, value, context: self::context(context)?, ttl })
+    };
+    if let Ok(dict) = entries.cast_exact::<PyDict>() {
+        // Unlike its items, a copy needs no tuple for each entry. A codec or another thread may change the original.
+        return dict.copy()?.iter().map(|(key, value)| put(&key, &value, None)).collect();
+    }
     let pairs = match entries.cast::<PyMapping>() {
         Ok(mapping) => mapping.items()?.into_any(),
         Err(_) => entries.clone(),
     };
-    let mut put = Vec::new();
-    for entry in pairs.try_iter()? {
+    let each = pairs.try_iter()?.map(|entry| {
         let entry = entry?;
         let context = match entry.len().unwrap_or(0) {
             _ if entry.is_instance_of::<PyString>() || entry.is_instance_of::<PyBytes>() => return Err(wrong_entry()),
@@ -229,14 +247,9 @@ pub(crate) fn put_entries(
             3 => Some(entry.get_item(2)?).filter(|context| !context.is_none()),
             _ => return Err(wrong_entry()),
         };
-        put.push(PutEntry {
-            key: data(&entry.get_item(0)?, "key")?,
-            value: format.encode(&entry.get_item(1)?, "value")?,
-            context: self::context(context.as_ref())?,
-            ttl,
-        });
-    }
-    Ok(put)
+        put(&entry.get_item(0)?, &entry.get_item(1)?, context.as_ref())
+    });
+    each.collect()
 }
 
 /// The keys for `delete_many`.

@@ -20,6 +20,7 @@ use crate::{
     fork::PerProcess,
     format::{Format, Origin},
     log,
+    packer::Packer,
     values::Names,
 };
 
@@ -149,7 +150,7 @@ impl ClientBucket {
     ) -> PyResult<Bound<'py, PyAny>> {
         let answer = result.map_err(|cause| error::raised(py, &cause))?;
         let names = Names { layout: self.ring()?, region: self.own()?.client.region() };
-        Conversion { py, names: &names, bucket: self }.object(answer, shape)
+        Conversion { py, names: &names, bucket: self, packer: Packer::default() }.object(answer, shape)
     }
 
     fn own(&self) -> PyResult<&Own> {

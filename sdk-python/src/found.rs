@@ -18,6 +18,7 @@ use crate::{
     context::Context,
     error,
     format::{self, Format, Origin},
+    packer::Packer,
     values::{self, Names},
 };
 
@@ -77,7 +78,14 @@ struct Version {
 
 impl Found {
     /// Copies the values out of the reply, which may be large and is not kept.
-    pub(crate) fn new(py: Python<'_>, found: &quorate::Found, names: &Names, format: &Format, origin: Origin) -> Self {
+    pub(crate) fn new(
+        py: Python<'_>,
+        found: quorate::Found,
+        names: &Names,
+        format: &Format,
+        origin: Origin,
+        packer: &mut Packer,
+    ) -> Self {
         let version = |sibling: &Sibling| Version {
             object: PyBytes::new(py, &sibling.value).unbind(),
             sibling: Sibling { value: Bytes::new(), ..*sibling },
@@ -98,8 +106,8 @@ impl Found {
             last,
             others,
             expires_at: found.expires_at(),
-            context: detached(found.context()),
-            proof: Proof::new(found.receipt(), names),
+            context: detached(found.context(), packer),
+            proof: Proof::new(found.into_receipt(), names),
             resolver: Mutex::new(resolver),
             codec: format.codec.as_ref().map(|codec| codec.clone_ref(py)),
             origin,
@@ -242,8 +250,8 @@ impl PartialEq for Found {
 }
 
 impl Absent {
-    pub(crate) fn new(absent: &quorate::Absent, names: &Names) -> Self {
-        Self { context: detached(&absent.context), proof: Proof::new(&absent.receipt, names) }
+    pub(crate) fn new(absent: quorate::Absent, names: &Names, packer: &mut Packer) -> Self {
+        Self { context: detached(&absent.context, packer), proof: Proof::new(absent.receipt, names) }
     }
 }
 
@@ -275,12 +283,12 @@ impl Absent {
 }
 
 impl Stored {
-    pub(crate) fn new(stored: &quorate::Stored, names: &Names) -> Self {
+    pub(crate) fn new(stored: quorate::Stored, names: &Names, packer: &mut Packer) -> Self {
         Self {
-            context: stored.context.as_ref().map(detached),
+            context: stored.context.as_ref().map(|context| detached(context, packer)),
             siblings: stored.siblings,
             clock: stored.clock,
-            proof: Proof::new(&stored.receipt, names),
+            proof: Proof::new(stored.receipt, names),
         }
     }
 }
@@ -310,8 +318,8 @@ impl Stored {
 }
 
 impl Proof {
-    fn new(receipt: &Receipt, names: &Names) -> Self {
-        Self { receipt: receipt.clone(), names: names.clone() }
+    fn new(receipt: Receipt, names: &Names) -> Self {
+        Self { receipt, names: names.clone() }
     }
 
     fn receipt<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
@@ -332,8 +340,8 @@ pub(crate) fn hash_of(what: &impl Hash) -> u64 {
 }
 
 /// Copies a context, so that it does not keep the reply's buffer alive.
-fn detached(context: &quorate::Context) -> quorate::Context {
-    let bytes = Bytes::copy_from_slice(context.as_bytes());
+fn detached(context: &quorate::Context, packer: &mut Packer) -> quorate::Context {
+    let bytes = packer.copy(context.as_bytes());
     // This can't fail: only the length is validated, and these bytes come from a context.
     quorate::Context::from_bytes(bytes).unwrap_or(quorate::Context::EMPTY)
 }

@@ -4,7 +4,7 @@
 //! A call enters through the blocking or the async bucket class ([`bucket`]), its arguments are converted
 //! ([`argument`]), and the Rust client executes it ([`client_bucket`]). The caller waits in a blocked thread
 //! ([`blocking`]) or an event loop ([`asyncio`]), and the result is converted into Python objects ([`answer`],
-//! [`found`], [`values`], [`error`]).
+//! [`found`], [`values`], [`error`]). The JSON codecs use [`plan`].
 
 mod answer;
 mod argument;
@@ -22,6 +22,8 @@ mod found;
 mod gevent;
 mod lock;
 mod log;
+mod packer;
+mod plan;
 mod scanned;
 mod session;
 mod updated;
@@ -48,6 +50,7 @@ mod _native {
         found::{Absent, Found, Stored},
         gevent::Inbox,
         lock::LockHandle,
+        plan::{Plan, inexact_numbers},
         scanned::{ScanPages, Scanned, Update},
         session::Session,
         updated::Updated,

@@ -15,6 +15,7 @@ use crate::{
     fork::ProcessBound,
     format::{Format, Origin},
     found::{Found, hash_of},
+    packer::Packer,
     values::Names,
 };
 
@@ -76,13 +77,19 @@ impl Update {
 }
 
 impl Scanned {
-    pub(crate) fn new(py: Python<'_>, mut listed: quorate::Scanned, names: &Names, format: &Format) -> PyResult<Self> {
+    pub(crate) fn new(
+        py: Python<'_>,
+        mut listed: quorate::Scanned,
+        names: &Names,
+        format: &Format,
+        packer: &mut Packer,
+    ) -> PyResult<Self> {
         // Copy the key, so that it does not keep the reply's buffer alive.
-        listed.key = Bytes::copy_from_slice(&listed.key);
+        listed.key = packer.copy(&listed.key);
         let found = listed.found.take().map(|found| {
             let (name, part) = (listed.name(), |part| listed.key.slice_ref(part));
             let origin = Origin { bucket: name.bucket.into(), group: name.group.map(part), key: part(name.key) };
-            Py::new(py, Found::new(py, &found, names, format, origin))
+            Py::new(py, Found::new(py, found, names, format, origin, packer))
         });
         Ok(Self { found: found.transpose()?, listed })
     }

@@ -130,6 +130,12 @@ impl Found {
     pub fn receipt(&self) -> &Receipt {
         &self.receipt
     }
+
+    /// For the language bindings, which keep the receipt but copy the rest.
+    #[doc(hidden)]
+    pub fn into_receipt(self) -> Receipt {
+        self.receipt
+    }
 }
 
 impl Lookup {

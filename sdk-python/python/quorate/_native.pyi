@@ -23,6 +23,7 @@ __all__ = [
     "Inbox",
     "LockHandle",
     "Mailbox",
+    "Plan",
     "ScanPages",
     "Scanned",
     "Session",
@@ -33,6 +34,7 @@ __all__ = [
     "connect",
     "connect_async",
     "forked",
+    "inexact_numbers",
     "lazy_async",
     "view",
 ]
@@ -432,6 +434,17 @@ class Inbox:
     def is_inherited(self) -> bool: ...
     def fileno(self) -> int: ...
     def drain(self) -> list[tuple[int, object]]: ...
+
+@final
+class Plan:
+    """Converts the values of one type to JSON and back. Both methods return `None` for a value that does not fit."""
+
+    def __new__(cls, nodes: Sequence[tuple[str, object]], root: int, /) -> Plan: ...
+    def write(self, value: object, /) -> str | None: ...
+    def read(self, value: object, /) -> Any: ...
+
+def inexact_numbers(data: bytes, /) -> list[str]:
+    """The numbers of a JSON document, including integers, that would be rounded if a float held them."""
 
 def connect(options: dict[str, object], lazy: bool, /) -> Bucket: ...
 def connect_async(options: dict[str, object], /) -> Future[AsyncBucket]: ...
