@@ -285,3 +285,14 @@ def test_bare_types_mean_bytes(db: Client, key: str) -> None:
     assert found and assert_type(found.value, bytes) == b"text"
     for generic in (Bucket[int], Found[int], quorate.Scanned[int], quorate.AsyncGroup[int], quorate.Page[int]):
         assert get_args(generic) == (int,)
+
+
+def test_a_batch_keeps_keys_and_values_of_every_length_apart(db: Client, key: str) -> None:
+    bucket = db.bucket("default", level="quorum")
+    entries = {f"{key} {'k' * length}": bytes([length % 256]) * length for length in range(0, 700, 7)}
+    stored = bucket.put_many(entries)
+    found = bucket.get_many(entries)
+    assert [each and each.value for each in found] == list(entries.values())
+    # A node rejects the context of another key.
+    bucket.put_many([(name, "new", each.context) for name, each in zip(entries, stored, strict=True)])
+    assert [each and each.value for each in bucket.get_many(entries)] == [b"new"] * len(entries)

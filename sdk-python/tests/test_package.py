@@ -103,7 +103,7 @@ def test_the_stub_says_what_the_native_module_has(tmp_path: pathlib.Path) -> Non
     # stubtest does not expand `Unpack` in overloads. mypy checks them against their implementation.
     methods = r"(get_value|put|(get|put|delete)_many)"
     # Nor does it know type parameters and `type` statements, which only the Python modules have.
-    syntax = r"__type_params__|Decode|SessionRule|_Connecting|TaggedFeedEvent|Numbers"
+    syntax = r"__type_params__|Decode|SessionRule|_Connecting|TaggedFeedEvent|Numbers|Node|_Convert|_Schema"
     (tmp_path / "allowed").write_text(rf"quorate\..*(Keyspace\.{methods}|Client\.bucket|\.({syntax}))")
     ended_well(sys.executable, "-m", "mypy.stubtest", "quorate", "--allowlist", str(tmp_path / "allowed"))
 

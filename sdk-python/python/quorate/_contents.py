@@ -40,13 +40,13 @@ type TaggedFeedEvent[T = bytes] = _PutEvent[T] | _OtherEvent[T]
 
 def members(texts: Sequence[bytes]) -> frozenset[str]:
     """The members of a set."""
-    return frozenset(text.decode() for text in texts)
+    return frozenset(map(bytes.decode, texts))
 
 
 def fields(texts: Sequence[bytes]) -> dict[str, Any]:
     """The fields of a map, from names and JSON values in turn."""
-    pairs = zip(texts[::2], texts[1::2], strict=True)
-    return {name.decode(): _json.loads_exactly(value) for name, value in pairs}
+    values = _json.loads_exactly(b"[%b]" % b",".join(texts[1::2]))
+    return dict(zip(map(bytes.decode, texts[::2]), values, strict=True))
 
 
 def change(item: Scanned[T], has_codec: bool) -> Change[T]:

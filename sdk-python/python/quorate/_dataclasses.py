@@ -20,10 +20,12 @@ from typing import Annotated, Any, Generic, Literal, TypeVar, Union, get_args, g
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
-__all__ = ["dump", "load"]
+from quorate._plans import SCALARS
+
+__all__ = ["ARRAYS", "STRINGS", "aliased", "dump", "hints", "load"]
 
 # Types that are stored as strings, with the functions that write and read them. `datetime` precedes its base `date`.
-_STRINGS: dict[type, tuple[Callable[[Any], str], Callable[[str], object]]] = {
+STRINGS: dict[type, tuple[Callable[[Any], str], Callable[[str], object]]] = {
     datetime: (datetime.isoformat, datetime.fromisoformat),
     date: (date.isoformat, date.fromisoformat),
     time: (time.isoformat, time.fromisoformat),
@@ -33,7 +35,7 @@ _STRINGS: dict[type, tuple[Callable[[Any], str], Callable[[str], object]]] = {
 }
 
 # Types that are stored as arrays, with the class to create.
-_ARRAYS: dict[object, Callable[[Any], object]] = {
+ARRAYS: dict[object, Callable[[Any], object]] = {
     list: list,
     tuple: tuple,
     set: set,
@@ -49,6 +51,8 @@ _HINTS: WeakKeyDictionary[type, dict[str, Any]] = WeakKeyDictionary()
 def dump(value: Any) -> object:
     """Returns a value in the types of JSON."""
     kind: type = value.__class__
+    if kind in SCALARS:
+        return value
     if issubclass(kind, Enum):
         return dump(value.value)
     if issubclass(kind, str | int | float | NoneType):
@@ -63,7 +67,7 @@ def dump(value: Any) -> object:
         return sorted((dump(item) for item in value), key=repr)
     if issubclass(kind, timedelta):
         return value.total_seconds()
-    for base, (write, _) in _STRINGS.items():
+    for base, (write, _) in STRINGS.items():
         if issubclass(kind, base):
             return write(value)
     raise TypeError(f"value: {kind.__name__} cannot be stored as JSON; use a pydantic model or a codec of your own")
@@ -88,8 +92,7 @@ def load(hint: Any, value: Any, path: str) -> Any:
         return _with_floats(value)
     if origin is Annotated:
         return load(arguments[0], value, path)
-    # A NewType, or the alias of a `type` statement.
-    if inner := getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None):
+    if inner := aliased(hint):
         return load(inner, value, path)
     if origin is Union or origin is UnionType:
         return _load_union(arguments, value, path)
@@ -105,16 +108,16 @@ def load(hint: Any, value: Any, path: str) -> Any:
         return Decimal(repr(value))
     elif origin is timedelta and found in (int, float, Decimal):
         return timedelta(seconds=float(value))
-    elif origin in _STRINGS and found is str:
-        return _parsed(_STRINGS[origin][1], value, path)
+    elif origin in STRINGS and found is str:
+        return _parsed(STRINGS[origin][1], value, path)
     elif Enum in getattr(origin, "__mro__", ()):
         return _parsed(origin, value, path)
     elif origin is tuple and found is list and arguments and arguments[-1] is not ...:
         if len(arguments) == len(value):
             return tuple(load(arguments[at], item, f"{path}[{at}]") for at, item in enumerate(value))
-    elif origin in _ARRAYS and found is list:
+    elif origin in ARRAYS and found is list:
         item_hint = arguments[0] if arguments else Any
-        return _ARRAYS[origin](load(item_hint, item, f"{path}[{at}]") for at, item in enumerate(value))
+        return ARRAYS[origin](load(item_hint, item, f"{path}[{at}]") for at, item in enumerate(value))
     elif origin in (dict, abc.Mapping) and found is dict:
         name_hint, item_hint = arguments or (Any, Any)
         items = value.items()
@@ -124,6 +127,11 @@ def load(hint: Any, value: Any, path: str) -> Any:
     elif hasattr(origin, "__dataclass_fields__") and found is dict:
         return _load_dataclass(hint, value, path)
     raise ValueError(f"{path}: expected {hint.__name__ if origin is hint else hint}, not {found.__name__}")
+
+
+def aliased(hint: Any) -> Any:
+    """What a `NewType` or the alias of a `type` statement stands for. `None` for any other annotation."""
+    return getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None)
 
 
 def _load_dataclass(hint: Any, value: dict[str, Any], path: str) -> object:
@@ -141,7 +149,7 @@ def _load_dataclass(hint: Any, value: dict[str, Any], path: str) -> object:
 
 
 def _load_fields(kind: Any, value: dict[str, Any], path: str) -> dict[str, object]:
-    return {name: load(hint, value[name], f"{path}.{name}") for name, hint in _hints(kind).items() if name in value}
+    return {name: load(hint, value[name], f"{path}.{name}") for name, hint in hints(kind).items() if name in value}
 
 
 def _load_union(choices: tuple[Any, ...], value: Any, path: str) -> object:
@@ -180,23 +188,23 @@ def _parsed(parse: Callable[[Any], object], value: object, path: str) -> object:
         raise ValueError(f"{path}: {cause}") from cause
 
 
-def _hints(kind: Any) -> dict[str, Any]:
+def hints(kind: Any) -> dict[str, Any]:
     """The annotations of a class, or of a generic one with arguments, such as `Box[int]`."""
     origin: Any = get_origin(kind)
     if origin is not None:
         arguments = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
-        return {name: _substituted(hint, arguments) for name, hint in _hints(origin).items()}
+        return {name: _substituted(hint, arguments) for name, hint in hints(origin).items()}
     if kind not in _HINTS:
         # A class that is defined in a function may refer to itself.
         local = {kind.__name__: kind} if "<locals>" in kind.__qualname__ else None
-        hints = get_type_hints(kind, localns=local)
+        found = get_type_hints(kind, localns=local)
         own = get_annotations(kind)
         bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
         for base in reversed(bases):
             parent: Any = get_origin(base) or base
             if hasattr(parent, "__dataclass_fields__") and Generic in parent.__mro__:
-                hints.update({name: hint for name, hint in _hints(base).items() if name not in own})
-        _HINTS[kind] = hints
+                found.update({name: hint for name, hint in hints(base).items() if name not in own})
+        _HINTS[kind] = found
     return _HINTS[kind]
 
 

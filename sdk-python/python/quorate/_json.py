@@ -14,6 +14,9 @@ from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any, Literal
 
+from quorate._native import inexact_numbers
+from quorate._plans import ANY, Builder
+
 __all__ = ["Numbers", "check_not_rounded", "dumps", "dumps_exactly", "loads_exactly", "reader"]
 
 type Numbers = Literal["decimal"] | Literal["float"]
@@ -23,55 +26,53 @@ type Numbers = Literal["decimal"] | Literal["float"]
 _OBJECTS: tuple[type, ...] = (dict, getattr(builtins, "frozendict", dict))
 _CONTAINERS = (*_OBJECTS, list, tuple)
 
-# Every number that a float rounds has 16 digits, or an exponent of three.
-_MAY_BE_LONG = re.compile(rb"[\d.]{16}|[eE][+-]?\d{3}")
-
 _NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][+-]?\d{1,3})?")
 
 # The standard encoder cannot write a number from its digits, so a `Decimal` passes through it as a marked string.
 _MARK = secrets.token_hex(16)
 
+_write_plain = Builder().plan(ANY).write
+
 
 def dumps(value: object) -> str:
     """Refuses a `Decimal`, which would be read back as a `float`."""
+    if plain := _write_plain(value):
+        return plain
     _check_names(value)
     return _encode(value)
 
 
 def dumps_exactly(value: object) -> str:
     """Writes a `Decimal` as a number."""
+    if plain := _write_plain(value):
+        return plain
     _check_names(value)
     return _encode_marked(value).replace(f'"{_MARK}', "").replace(f'{_MARK}"', "")
 
 
-def reader(numbers: Numbers | None) -> Callable[[str], Any]:
+def reader(numbers: Numbers | None) -> Callable[[bytes], Any]:
     """Returns a parser. By default, it reads floats and raises `ValueError` for a number that would lose digits."""
     parsers: dict[object, Callable[[str], object]] = {None: _exact_float, "decimal": Decimal, "float": _finite_float}
     if numbers not in parsers:
         raise ValueError(f"numbers: expected 'decimal' or 'float', not {numbers!r}")
-    return json.JSONDecoder(parse_float=parsers[numbers]).decode
+    parse = json.JSONDecoder(parse_float=parsers[numbers]).decode
+    return lambda data: (parse if numbers == "decimal" or inexact_numbers(data) else _decode)(data.decode())
 
 
 def loads_exactly(data: bytes) -> Any:
     """Reads a number as a `Decimal` if a `float` would lose digits."""
-    return _decode_exactly(data.decode())
+    return (_decode_exactly if inexact_numbers(data) else _decode)(data.decode())
 
 
-def check_not_rounded(data: bytes, read: Callable[[], object]) -> None:
-    """Raises `ValueError` if a long number of `data` is rounded in `read()`, the JSON form of a decoded model."""
-    if not _MAY_BE_LONG.search(data):
-        return
-    stored = list(_scalars(loads_exactly(data)))
-    long = [item for item in stored if isinstance(item, Decimal | int) and _rounded(item) != item]
-    if not long:
-        return
-    found = list(_scalars(read()))
+def check_not_rounded(data: bytes, read: object) -> None:
+    """Raises `ValueError` if a number of `data` is rounded in `read`, the JSON form of a decoded model."""
+    stored, found = list(_scalars(loads_exactly(data))), list(_scalars(read))
     floats = {item for item in found if isinstance(item, float)}
     # Pydantic may read a `Decimal` by way of a float.
     texts = {item for item in found if isinstance(item, str)}.difference(stored)
     decimals = {Decimal(text) for text in texts if _NUMBER.fullmatch(text)}
-    for number in long:
-        rounded = _rounded(number)
+    for number in map(Decimal, inexact_numbers(data)):
+        rounded = Decimal(repr(float(number)))
         if float(rounded) in floats or rounded in decimals:
             raise ValueError(
                 f"the model would round the number {number}; read it with a Decimal field of a dataclass or a msgspec "
@@ -79,14 +80,8 @@ def check_not_rounded(data: bytes, read: Callable[[], object]) -> None:
             )
 
 
-def _rounded(number: Decimal | int | str) -> Decimal:
-    """The number that is written after a `float` has held this one."""
-    return Decimal(repr(float(Decimal(number))))
-
-
 def _float_or_decimal(text: str) -> float | Decimal:
-    number = float(text)
-    return number if repr(number) == text or _rounded(text) == Decimal(text) else Decimal(text)
+    return Decimal(text) if inexact_numbers(text.encode()) else float(text)
 
 
 def _exact_float(text: str) -> float:
@@ -154,4 +149,5 @@ def _encoder(default: Callable[[object], str]) -> Callable[[object], str]:
 
 
 _encode, _encode_marked = _encoder(_refuse), _encoder(_marked)
+_decode = json.JSONDecoder().decode
 _decode_exactly = json.JSONDecoder(parse_float=_float_or_decimal).decode

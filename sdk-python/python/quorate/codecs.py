@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
-from typing import Any, Literal, Protocol, get_origin
+from typing import Any, Literal, Protocol, cast, get_origin
 
-from quorate import _dataclasses, _json, _round_trip
+from quorate import _dataclass_plan, _dataclasses, _json, _plans, _pydantic_plan, _round_trip
+from quorate._native import Plan, inexact_numbers
 from quorate._types import Data
 
 __all__ = ["Codec", "json", "model", "text"]
@@ -52,27 +53,35 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
         raise ValueError(f"numbers: expected 'float', not {numbers!r}; Decimal fields are exact")
     plain: Callable[[Any], object]
     decode: Callable[[bytes], T]
+    # Made at its first use, because annotations may name classes that are defined after the codec.
+    plan: Callable[[], Plan]
     origin: Any = get_origin(kind) or kind
     if hasattr(origin, "__pydantic_validator__"):
         adapter = import_module("pydantic").TypeAdapter(kind)
         plain = partial(adapter.dump_python, mode="json", by_alias=True, round_trip=True)
         decode = adapter.validate_json
+        plan = cache(partial(_pydantic_plan.plan, origin))
     elif hasattr(origin, "__struct_fields__"):
         msgspec = import_module("msgspec")
         plain = partial(msgspec.to_builtins, str_keys=True, order="deterministic")
         decode = msgspec.json.Decoder(kind).decode
+        plan = cache(partial(_plans.Builder().plan, _plans.NOTHING))
     elif _is_dataclass(origin):
         plain = _dataclasses.dump
+        plan = cache(partial(_dataclass_plan.plan, kind))
 
         def load(data: bytes) -> T:
-            value: T = _dataclasses.load(kind, _json.loads_exactly(data), kind.__name__)
-            return value
+            stored = _json.loads_exactly(data)
+            value: T | None = plan().read(stored)
+            return cast("T", _dataclasses.load(kind, stored, kind.__name__)) if value is None else value
 
         decode = load
     else:
         raise TypeError(f"expected a dataclass, a pydantic model or a msgspec struct, not {kind!r}")
 
     def encode(value: T) -> str:
+        if planned := plan().write(value):
+            return planned
         if not isinstance(value, origin):
             raise TypeError(f"value: expected {kind.__name__}, not {type(value).__name__}")
         encoded = _json.dumps(plain(value))
@@ -85,7 +94,11 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
 
     def decode_exactly(data: bytes) -> T:
         value = decode(data)
-        _json.check_not_rounded(data, partial(plain, value))
+        if inexact := inexact_numbers(data):
+            # Most such numbers are large integers, which integer fields keep as they are.
+            written = plan().write(value) or ""
+            if sorted(inexact) != sorted(inexact_numbers(written.encode())):
+                _json.check_not_rounded(data, plain(value))
         return value
 
     return _Functions(encode, decode if numbers == "float" else decode_exactly)
@@ -104,8 +117,7 @@ class _Functions[T]:
 
 class _Json(_Functions[Any]):
     def __init__(self, numbers: _json.Numbers | None = None) -> None:
-        read = _json.reader(numbers)
-        super().__init__(_json.dumps_exactly if numbers == "decimal" else _json.dumps, lambda data: read(data.decode()))
+        super().__init__(_json.dumps_exactly if numbers == "decimal" else _json.dumps, _json.reader(numbers))
 
     def __call__(self, *, numbers: _json.Numbers | None = None) -> Codec[Any]:
         """Returns a JSON codec that reads every number with a fraction or an exponent as a `Decimal` or a `float`."""
