@@ -33,6 +33,7 @@ use crate::{
 };
 
 mod backlog;
+mod latencies;
 mod move_task;
 mod moves;
 mod pacing;
@@ -46,6 +47,7 @@ mod sync_peers;
 mod task;
 
 pub use backlog::UNREADABLE_MAX;
+pub use latencies::Latencies;
 pub use pacing::Backpressure;
 pub use progress::{RepairProgress, Throughput};
 pub use rate_control::{RateController, WORK_PER_SECOND_MIN};

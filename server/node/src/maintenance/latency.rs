@@ -1,39 +1,28 @@
-//! A histogram of the latency of clients' calls on one worker. Each bucket is a quarter wider than the one before; recording a call is one
-//! addition, so it can be done for every call.
+//! Records the latency of clients' calls on one worker. Recording a call is one addition, so it can be done for every
+//! call.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-/// Number of histogram buckets per power of two.
-const STEPS: usize = 4;
-
-/// Number of buckets. They cover up to 2^32 microseconds, which is more than an hour.
-const BUCKETS: usize = 32 * STEPS;
+use dynamo::maintenance::Latencies;
 
 /// The powers of two that are exported as metrics: from 64 microseconds to 17 seconds.
 const SHOWN: std::ops::RangeInclusive<usize> = 6..=24;
-
-/// Minimum number of calls needed to compute a p99.
-pub(super) const CALLS_MIN: u64 = 100;
 
 /// The latency histogram of one worker since startup. Aligned so that two workers' histograms share no cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct LatencyHistogram {
-    buckets: [AtomicU64; BUCKETS],
+    buckets: [AtomicU64; Latencies::BUCKETS],
     /// The sum of all durations, in microseconds.
     sum: AtomicU64,
 }
 
-/// The counts of all workers at one time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct BucketCounts([u64; BUCKETS]);
-
 impl Default for LatencyHistogram {
     fn default() -> Self {
-        Self { buckets: [const { AtomicU64::new(0) }; BUCKETS], sum: AtomicU64::new(0) }
+        Self { buckets: [const { AtomicU64::new(0) }; Latencies::BUCKETS], sum: AtomicU64::new(0) }
     }
 }
 
@@ -41,19 +30,30 @@ impl LatencyHistogram {
     /// Records the duration of a client's call.
     pub fn note(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        self.buckets[bucket(micros)].fetch_add(1, Ordering::Relaxed);
+        self.buckets[Latencies::bucket(micros)].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(micros, Ordering::Relaxed);
     }
 
     /// Merges several workers' histograms into cumulative counts and a sum of durations.
     pub fn add_up<'p>(all: impl Iterator<Item = &'p Self> + Clone) -> Distribution {
-        let counted = BucketCounts::of(all.clone());
-        let up_to = |doublings: usize| counted.0[..doublings * STEPS].iter().sum();
+        let counted = Self::counts(all.clone());
+        let below = |micros| (Duration::from_micros(micros), counted.calls() - counted.calls_from(micros));
         Distribution {
-            counts: SHOWN.map(|doublings| (Duration::from_micros(1 << doublings), up_to(doublings))).collect(),
-            count: counted.0.iter().sum(),
+            counts: SHOWN.map(|doublings| below(1 << doublings)).collect(),
+            count: counted.calls(),
             sum: Duration::from_micros(all.map(|one| one.sum.load(Ordering::Relaxed)).sum()),
         }
+    }
+
+    /// Adds up the calls of several workers.
+    pub(super) fn counts<'p>(all: impl Iterator<Item = &'p Self>) -> Latencies {
+        let mut counted = [0; Latencies::BUCKETS];
+        for one in all {
+            for (sum, bucket) in counted.iter_mut().zip(&one.buckets) {
+                *sum += bucket.load(Ordering::Relaxed);
+            }
+        }
+        Latencies(counted)
     }
 }
 
@@ -66,64 +66,11 @@ pub struct Distribution {
     pub sum: Duration,
 }
 
-impl BucketCounts {
-    /// Adds up the calls of all workers.
-    pub(super) fn of<'p>(pulses: impl Iterator<Item = &'p LatencyHistogram>) -> Self {
-        let mut counted = [0; BUCKETS];
-        for pulse in pulses {
-            for (sum, bucket) in counted.iter_mut().zip(&pulse.buckets) {
-                *sum += bucket.load(Ordering::Relaxed);
-            }
-        }
-        Self(counted)
-    }
-
-    /// The 99th percentile of the calls since `earlier`; `None` if there were fewer than `calls_min`.
-    pub(super) fn p99_since(&self, earlier: &Self, calls_min: u64) -> Option<Duration> {
-        let since = self.0.iter().zip(&earlier.0).map(|(now, then)| now.wrapping_sub(*then));
-        let total: u64 = since.clone().sum();
-        if total < calls_min {
-            return None;
-        }
-        let mut above = total;
-        let at = since.into_iter().position(|count| {
-            above -= count;
-            above * 100 <= total
-        });
-        at.map(|at| Duration::from_micros(upper_bound(at)))
-    }
-}
-
-/// The bucket of a duration.
-fn bucket(micros: u64) -> usize {
-    let micros = micros.clamp(1 << 2, u64::from(u32::MAX));
-    let doublings = micros.ilog2() as usize;
-    // The two bits behind the highest.
-    let step = (micros >> (doublings - 2)) as usize & (STEPS - 1);
-    doublings * STEPS + step
-}
-
-/// The upper bound of a bucket, in microseconds.
-fn upper_bound(bucket: usize) -> u64 {
-    let (doublings, step) = (bucket / STEPS, bucket % STEPS);
-    ((STEPS + step + 1) as u64) << doublings >> 2
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::{BucketCounts, LatencyHistogram, bucket, upper_bound};
-
-    #[test]
-    fn every_duration_has_a_bucket_whose_bound_is_at_most_a_quarter_above() {
-        for micros in (4..100_000_u64).chain([1 << 20, 123_456_789, u64::from(u32::MAX) - 1]) {
-            let bound = upper_bound(bucket(micros));
-            assert!(bound > micros && bound <= micros + micros / 4 + 1, "{micros} in a bucket up to {bound}");
-        }
-        assert_eq!(bucket(0), bucket(4));
-        assert_eq!(bucket(u64::MAX), bucket(u64::from(u32::MAX)));
-    }
+    use super::LatencyHistogram;
 
     #[test]
     fn metrics_count_what_was_shorter_than_each_duration() {
@@ -141,14 +88,14 @@ mod tests {
     fn the_slowest_hundredth_of_a_window_is_found_over_all_workers() {
         let pulses = [LatencyHistogram::default(), LatencyHistogram::default()];
         pulses[0].note(Duration::from_secs(1));
-        let before = BucketCounts::of(pulses.iter());
+        let before = LatencyHistogram::counts(pulses.iter());
         for call in 0..1_000 {
             let duration = if call < 985 { Duration::from_millis(2) } else { Duration::from_millis(90) };
             pulses[call % 2].note(duration);
         }
-        let after = BucketCounts::of(pulses.iter());
-        let p99 = after.p99_since(&before, 1).unwrap();
+        let after = LatencyHistogram::counts(pulses.iter());
+        let p99 = Duration::from_micros(after.since(&before).p99_us());
         assert!((Duration::from_millis(90)..Duration::from_millis(120)).contains(&p99), "{p99:?}");
-        assert_eq!(after.p99_since(&after, 1), None, "no calls say nothing");
+        assert_eq!(after.since(&before).calls(), 1_000);
     }
 }

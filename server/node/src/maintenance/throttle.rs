@@ -13,13 +13,13 @@ use std::{
 use control::ClusterState;
 use dynamo::maintenance::{RateController, max_rate};
 
-use super::{
-    Driver,
-    latency::{BucketCounts, CALLS_MIN},
-};
+use super::{Driver, LatencyHistogram};
 
-/// How often the rate limit is adjusted, if there are enough calls for a p99.
+/// How often the rate limit is adjusted, if there are at least [`SAMPLE_CALLS_MIN`] calls.
 const SAMPLE_MIN: Duration = Duration::from_millis(250);
+
+/// The controller judges several samples together, so one needs far fewer calls than a p99.
+const SAMPLE_CALLS_MIN: u64 = 20;
 
 /// A sample ends after this long even with few calls. With fewer than [`SPARSE_CALLS_MIN`], the node counts as idle,
 /// unless one of them exceeded the target: clients may be sending little because they are waiting.
@@ -35,6 +35,9 @@ const EVERY: Duration = Duration::from_millis(500);
 /// Number of adjustment intervals over which latency is measured: long enough to smooth out a single spike, and short
 /// enough to notice a burst.
 const WINDOW: usize = 4;
+
+/// Minimum number of calls needed to compute a p99.
+const P99_CALLS_MIN: u64 = 100;
 
 /// The scrub's minimum speed, in thousandths of full speed, so that it eventually finishes.
 pub(super) const FLOOR_PERMILLE: u32 = 20;
@@ -72,26 +75,21 @@ impl Throttle {
 /// Adjusts the rate limit of repair and moves, and publishes their progress, forever.
 pub(super) async fn control_rate(driver: Rc<Driver>) {
     let (node, limiter) = (&driver.node, &driver.node.maintenance.limiter);
-    let target = Duration::from_millis(u64::from(node.config.background.target_ms));
-    let mut controller = RateController::new(target.as_micros() as u64);
-    let (mut began, mut calls_before, mut work_before) =
-        (Instant::now(), BucketCounts::of(node.client_latencies.iter()), 0);
+    let target_us = u64::from(node.config.background.target_ms) * 1_000;
+    let mut controller = RateController::new(target_us);
+    let counts = || LatencyHistogram::counts(node.client_latencies.iter());
+    let (mut began, mut counts_before, mut work_before) = (Instant::now(), counts(), 0);
     loop {
         limiter.set_ceiling(max_rate(&node.membership.state().settings.get()));
         driver.publish_progress();
         tokio::time::sleep(SAMPLE_MIN).await;
-        let (elapsed, calls, work) =
-            (began.elapsed(), BucketCounts::of(node.client_latencies.iter()), limiter.work_total());
-        let p99_of = |calls_min| calls.p99_since(&calls_before, calls_min);
-        let p99 = if elapsed < SAMPLE_MAX {
-            p99_of(CALLS_MIN)
-        } else {
-            p99_of(SPARSE_CALLS_MIN).or_else(|| p99_of(1).filter(|slowest| *slowest > target))
-        };
-        if p99.is_some() || elapsed >= SAMPLE_MAX {
+        let (elapsed, counts, work) = (began.elapsed(), counts(), limiter.work_total());
+        let sample = counts.since(&counts_before);
+        if sample.calls() >= SAMPLE_CALLS_MIN || elapsed >= SAMPLE_MAX {
+            let has_clients = sample.calls() >= SPARSE_CALLS_MIN || sample.p99_us() > target_us;
             let work_per_second = ((work - work_before) as f64 / elapsed.as_secs_f64()) as u64;
-            limiter.set_work_limit(controller.adjust(p99.map(|p99| p99.as_micros() as u64), work_per_second));
-            (began, calls_before, work_before) = (Instant::now(), calls, work);
+            limiter.set_work_limit(controller.adjust(has_clients.then_some(&sample), work_per_second));
+            (began, counts_before, work_before) = (Instant::now(), counts, work);
         }
     }
 }
@@ -100,11 +98,12 @@ pub(super) async fn control_rate(driver: Rc<Driver>) {
 pub(super) async fn control_share(driver: Rc<Driver>) {
     let target = Duration::from_millis(u64::from(driver.node.config.background.target_ms));
     let mut throttle = Throttle::new(target);
-    let mut window = VecDeque::from([BucketCounts::of(driver.node.client_latencies.iter())]);
+    let mut window = VecDeque::from([LatencyHistogram::counts(driver.node.client_latencies.iter())]);
     loop {
         tokio::time::sleep(EVERY).await;
-        let now = BucketCounts::of(driver.node.client_latencies.iter());
-        let share = throttle.decide(window.front().and_then(|earlier| now.p99_since(earlier, CALLS_MIN)));
+        let now = LatencyHistogram::counts(driver.node.client_latencies.iter());
+        let recent = window.front().map(|earlier| now.since(earlier)).filter(|calls| calls.calls() >= P99_CALLS_MIN);
+        let share = throttle.decide(recent.map(|calls| Duration::from_micros(calls.p99_us())));
         window.push_back(now);
         if window.len() > WINDOW {
             window.pop_front();
