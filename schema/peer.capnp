@@ -360,6 +360,10 @@ struct TreeQuestion @0xd5f8127ab3e9c640 {
     keys @5 :UInt32;
     # At most this many keys, with the digests of their records. Answered by `keys`.
   }
+  sketch @6 :Data;
+  # Optional with `keys`: a fingerprint of each of up to 2,000 cells of the caller's own keys. A key's cell is its last
+  # four bytes, big-endian, modulo the number of cells. A fingerprint is the sum of the cell's terms modulo 256. The node
+  # may ignore it, or answer with `abridged`.
 }
 
 struct TreeSum @0xc0a36f9e1d74b285 {
@@ -371,6 +375,16 @@ struct TreeSum @0xc0a36f9e1d74b285 {
 
 struct TreeKey @0x8a5c0fd2e7b39164 { storeKey @0 :Data; digest @1 :Digest; }
 
+struct AbridgedKeys @0xb7d41e6a93c85f02 {
+  # All keys of a range, without those of the cells that have the fingerprint in the question's sketch.
+  matched @0 :List(Bool);
+  # For each cell, whether its keys are left out.
+  keys @1 :List(TreeKey);
+  # In the order of their store keys.
+  whole @2 :TreeSum;
+  # Of all keys, including those that are left out or unreadable. It exposes fingerprints that matched by chance.
+}
+
 struct TreeAnswer @0xf31d8b60a9c24e75 {
   union {
     error @0 :Common.Error;
@@ -380,6 +394,7 @@ struct TreeAnswer @0xf31d8b60a9c24e75 {
     keys @3 :List(TreeKey);
     # In the order of their store keys.
     stale @4 :View;
+    abridged @6 :AbridgedKeys;
   }
   more @5 :Bool;
   # The range has more keys than were asked for: ask for a longer path.

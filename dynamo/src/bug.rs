@@ -29,6 +29,8 @@ pub enum Bug {
     NewFirstOwnerTrustsItself,
     /// A write is acknowledged before it is durable at its coordinator.
     AcknowledgeBeforeDurable,
+    /// A spare copy counts toward the quorum while it is held.
+    HeldCopyCounts,
     /// Two replies from one node count twice toward a quorum.
     CountOneNodeTwice,
     /// A hint is deleted when it is sent, not when it is acknowledged.
@@ -37,6 +39,8 @@ pub enum Bug {
     DropChangedHint,
     /// Merkle trees compare only keys, and ignore their versions.
     TreeIgnoresVersions,
+    /// Keys count as equal if the fingerprints of their cell match, without a check of the listing's sum.
+    FingerprintsTrusted,
     /// A streamed or repaired record replaces the stored one instead of being merged with it.
     RepairOverwrites,
     /// A retry mints a second version beside the first.

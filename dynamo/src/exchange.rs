@@ -1,11 +1,12 @@
 //! Anti-entropy repair: syncs one partition with one other owner by comparing Merkle trees (paper, section 4.7).
 //!
 //! The trees' hashes, called *sums*, are compared from the top down: first the partition's, then those of its 256 child
-//! ranges, then those below each child that differs, and, at a leaf, the keys with their digests. So a partition in
-//! sync costs one sum, and a difference costs one path down the tree. Differences are checked again a moment later,
-//! because a write may have been in flight. Then the peer's records are read and merged here, and the records that it
-//! lacks are sent to it and merged there. Nothing is ever overwritten or deleted: a key that only one side has was not
-//! deleted on the other, or the other would have its tombstone.
+//! ranges, then those below each child that differs, and, at a leaf, the keys with their digests, of which a
+//! [`Sketch`](crate::merkle::Sketch) saves sending the equal ones. So a partition in sync costs one sum, and a
+//! difference costs one path down the tree. Differences are checked again a moment later, because a write may have been
+//! in flight. Then the peer's records are read and merged here, and the records that it lacks are sent to it and merged
+//! there. Nothing is ever overwritten or deleted: a key that only one side has was not deleted on the other, or the
+//! other would have its tombstone.
 //!
 //! A range that mostly differs is streamed first ([`Exchange::streaming`]), and then compared again.
 //!
@@ -21,7 +22,7 @@ use crate::{
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::ErrorCode,
-    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreePath, TreeRequest},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreePath},
     replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     round::{RoundAnswer, RoundRequest, RoundSize, TaskResult, TaskStep},
     tick::Tick,
@@ -111,8 +112,10 @@ impl ExchangeReport {
 
 #[derive(Debug)]
 enum Phase {
-    /// Ranges are being compared; these were queried, each on both sides.
-    Comparing(Vec<Range>),
+    /// These ranges were queried here. This side goes first, because the peer gets sketches of its keys.
+    Querying(Vec<Range>),
+    /// The same ranges were queried at the peer; these are the local answers.
+    Comparing(Vec<Range>, Vec<TreeAnswer>),
     /// Waits before checking the differences again.
     Resting,
     /// The digests of these keys were requested again, each on both sides.
@@ -142,7 +145,7 @@ impl Exchange {
             may_stream: false,
             size: RoundSize::MIN,
             floor_clock: None,
-            phase: Phase::Comparing(Vec::new()),
+            phase: Phase::Resting,
             report: ExchangeReport::default(),
         }
     }
@@ -182,7 +185,8 @@ impl Exchange {
 
     /// How much of the partition's key space is left, out of [`WHOLE_PARTITION`].
     pub(crate) fn uncovered(&self) -> u64 {
-        let asked = if let Phase::Comparing(asked) = &self.phase { &asked[..] } else { &[] };
+        let asked =
+            if let Phase::Querying(asked) | Phase::Comparing(asked, _) = &self.phase { &asked[..] } else { &[] };
         let streaming = if let Phase::Streaming(stream) = &self.phase { stream.width_left() } else { 0 };
         let width_of = |path: TreePath| path.last_key().first_bits() - path.prefix;
         let left = |range: &Range| range.left_by_stream.unwrap_or_else(|| width_of(range.path));
@@ -207,7 +211,8 @@ impl Exchange {
     pub fn next(&mut self, now: Tick, answers: Vec<RoundAnswer>, size: RoundSize) -> TaskStep {
         self.size = size;
         match mem::replace(&mut self.phase, Phase::Resting) {
-            Phase::Comparing(asked) => self.compared(now, asked, answers),
+            Phase::Querying(asked) => self.query_peer(asked, answers),
+            Phase::Comparing(asked, here) => self.compared(now, asked, here, answers),
             Phase::Resting if self.differing.is_empty() => self.compare(),
             Phase::Resting => self.confirm(),
             Phase::Streaming(stream) => self.streamed(stream, answers),
@@ -229,17 +234,28 @@ impl Exchange {
         }
     }
 
+    fn query_peer(&mut self, asked: Vec<Range>, answers: Vec<RoundAnswer>) -> TaskStep {
+        let here = match tree_answers(&asked, answers) {
+            Ok(here) => here,
+            Err(end) => return TaskStep::End(end),
+        };
+        let ask = |(range, here): (&Range, &TreeAnswer)| RoundRequest::Tree {
+            to: self.peer,
+            question: range.question(self.view),
+            sketch: range.sketch(here),
+        };
+        let asks = asked.iter().zip(&here).map(ask).collect();
+        self.phase = Phase::Comparing(asked, here);
+        TaskStep::Ask(asks)
+    }
+
     /// Processes the answers of a comparison, and continues comparing.
-    fn compared(&mut self, now: Tick, asked: Vec<Range>, answers: Vec<RoundAnswer>) -> TaskStep {
-        let mut answers = answers.into_iter();
-        for range in asked {
-            let (Some(RoundAnswer::Tree(here)), Some(RoundAnswer::Tree(there))) = (answers.next(), answers.next())
-            else {
-                return TaskStep::End(TaskResult::Failed);
-            };
-            if is_unfit(&here) || is_unfit(&there) {
-                return TaskStep::End(TaskResult::NeedsOperator);
-            }
+    fn compared(&mut self, now: Tick, asked: Vec<Range>, here: Vec<TreeAnswer>, answers: Vec<RoundAnswer>) -> TaskStep {
+        let there = match tree_answers(&asked, answers) {
+            Ok(there) => there,
+            Err(end) => return TaskStep::End(end),
+        };
+        for (range, (here, there)) in asked.into_iter().zip(here.into_iter().zip(there)) {
             let mut comparison = Comparison {
                 ranges: &mut self.ranges,
                 differing: &mut self.differing,
@@ -286,13 +302,8 @@ impl Exchange {
         };
         let count = self.ranges.iter().rev().take(RANGES_PER_ROUND).take_while(fits).count().max(1);
         let asked = self.ranges.split_off(self.ranges.len() - count);
-        let (view, to) = (self.view, self.peer);
-        let asks = asked.iter().flat_map(|range| {
-            let question = TreeRequest { view, path: range.path, ask: range.ask };
-            [RoundRequest::LocalTree { question }, RoundRequest::Tree { to, question }]
-        });
-        let asks = asks.collect();
-        self.phase = Phase::Comparing(asked);
+        let asks = asked.iter().map(|range| RoundRequest::LocalTree { question: range.question(self.view) }).collect();
+        self.phase = Phase::Querying(asked);
         TaskStep::Ask(asks)
     }
 
@@ -346,11 +357,26 @@ impl Exchange {
     }
 }
 
+/// One side's answers about these ranges, or how the exchange ends without them.
+fn tree_answers(asked: &[Range], answers: Vec<RoundAnswer>) -> Result<Vec<TreeAnswer>, TaskResult> {
+    let mut answers = answers.into_iter();
+    let next = |_| match answers.next() {
+        Some(RoundAnswer::Tree(answer)) if is_unfit(&answer) => Err(TaskResult::NeedsOperator),
+        Some(RoundAnswer::Tree(answer)) => Ok(answer),
+        _ => Err(TaskResult::Failed),
+    };
+    asked.iter().map(next).collect()
+}
+
 /// Whether a side can't take part until an operator intervenes.
 fn is_unfit(answer: &TreeAnswer) -> bool {
     match answer {
         TreeAnswer::Failed(failure) => matches!(failure.code, ErrorCode::Corrupt | ErrorCode::Unsupported),
-        TreeAnswer::Sum(_) | TreeAnswer::Children(_) | TreeAnswer::Keys { .. } | TreeAnswer::Stale(_) => false,
+        TreeAnswer::Sum(_)
+        | TreeAnswer::Children(_)
+        | TreeAnswer::Keys { .. }
+        | TreeAnswer::Abridged(_)
+        | TreeAnswer::Stale(_) => false,
     }
 }
 

@@ -24,9 +24,11 @@ use crate::{
 mod answer;
 mod codec;
 mod path;
+mod sketch;
 
 pub use answer::{KEYS_MAX, Listing, UNREADABLE, answer_of, check};
 pub use codec::{NODE_BYTES, NodeError};
+pub use sketch::{CELLS_MAX, Sketch};
 
 /// The number of child ranges of a node: one for each value of a byte.
 pub const FANOUT: usize = 256;

@@ -12,6 +12,9 @@ use crate::{
     ring::{OwnerSet, Ring},
 };
 
+/// The size of a listed key with its digest in a message.
+pub const KEY_BYTES: u64 = 64;
+
 /// A query to a replica's Merkle tree of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TreeRequest {
@@ -59,9 +62,32 @@ pub enum TreeAnswer {
         /// The range has more keys than were requested; query smaller ranges.
         more: bool,
     },
+    /// Replaces `Keys` if the query came with a [`Sketch`](crate::merkle::Sketch).
+    Abridged(AbridgedKeys),
     /// The sender's view is stale. Contains the replica's view.
     Stale(View),
     Failed(Failure),
+}
+
+impl TreeAnswer {
+    /// The keys that it contains.
+    pub fn keys(&self) -> &[(StoreKey, u128)] {
+        match self {
+            Self::Keys { keys, .. } | Self::Abridged(AbridgedKeys { keys, .. }) => keys,
+            Self::Sum(_) | Self::Children(_) | Self::Stale(_) | Self::Failed(_) => &[],
+        }
+    }
+}
+
+/// The listing of a range, without the keys that its recipient seems to have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AbridgedKeys {
+    /// For each cell of the sketch, whether it has the same fingerprint here.
+    pub matched: Vec<bool>,
+    /// The keys of the other cells with their digests, in order.
+    pub keys: Vec<(StoreKey, u128)>,
+    /// The sum of the whole listing.
+    pub whole: TreeSum,
 }
 
 /// The state of a partition at one replica, from its metadata row, as reported to other nodes.

@@ -14,6 +14,7 @@ use crate::{
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
     layout::{NodeIndex, View},
+    merkle::Sketch,
     operation::{ErrorCode, Failure},
     peer::{MoveAnswer, MoveRequest, TreeAnswer, TreeRequest},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
@@ -29,7 +30,7 @@ pub use cost::{Cost, RoundSize};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoundRequest {
     /// A query to another node's Merkle tree: [`RoundAnswer::Tree`].
-    Tree { to: NodeIndex, question: TreeRequest },
+    Tree { to: NodeIndex, question: TreeRequest, sketch: Sketch },
     /// An operation on another node's replica: [`RoundAnswer::Peer`].
     Peer { to: NodeIndex, operation: ReplicaRequest },
     /// A request to another node about a partition that moves: [`RoundAnswer::Move`].

@@ -81,8 +81,8 @@ pub use status::{
 };
 pub use trace::TraceContext;
 pub use tree::{
-    TREE_KEYS_MAX, TREE_QUESTIONS_MAX, decode_tree_answers, decode_tree_questions, encode_tree_answers,
-    encode_tree_questions, tree_answer_keys,
+    TREE_KEYS_MAX, TREE_QUESTIONS_MAX, TreeQuestions, decode_tree_answers, decode_tree_questions, encode_tree_answers,
+    encode_tree_questions,
 };
 pub use upgrade::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest};
 

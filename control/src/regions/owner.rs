@@ -102,7 +102,7 @@ impl<H: Host> Replicator<H> {
             TreeAnswer::Stale(view) => Answer::Stale(view),
             TreeAnswer::Failed(failure) if failure.code == ErrorCode::Overloaded => Answer::Split,
             TreeAnswer::Failed(failure) => Answer::Failed(failure),
-            TreeAnswer::Children(_) => Answer::Failed(unexpected()),
+            TreeAnswer::Children(_) | TreeAnswer::Abridged(_) => Answer::Failed(unexpected()),
         }
     }
 }

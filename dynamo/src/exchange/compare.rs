@@ -2,12 +2,14 @@
 //! and finally to the keys.
 
 use alloc::vec::Vec;
+use core::iter;
 
+use super::stream::RECORDS_PER_DIFFERENCE_MAX;
 use crate::{
     ident::StoreKey,
     layout::View,
-    merkle::{LEAF_KEYS_MAX, UNREADABLE},
-    peer::{TreeAnswer, TreePath, TreeQuery, TreeSum},
+    merkle::{LEAF_KEYS_MAX, Sketch, UNREADABLE},
+    peer::{TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
 };
 
 /// A partition with at most this many keys on either side is compared by its keys. A key takes 64 bytes in a message,
@@ -21,6 +23,16 @@ const KEYS_SLACK: u32 = 64;
 /// constructed on purpose.
 const KEYS_DEEPEST_MAX: u32 = 1024;
 
+/// Starting a listing takes a store about as long as listing this many small records. Neighboring leaves are therefore
+/// listed together, even with some equal ones between them.
+const KEYS_PER_LISTING: u64 = 32;
+
+/// The most keys of leaves that are listed together: those of the smallest round.
+const KEYS_JOINED_MAX: u64 = 256;
+
+/// Probabilities are fractions of this.
+const CERTAIN: u64 = 1 << 16;
+
 /// A range of identifiers and the query for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Range {
@@ -29,6 +41,17 @@ pub(super) struct Range {
     /// Set if the range has just been streamed, and is compared to find differences that the stream missed. The value
     /// is the width of the part that the stream did not reach.
     pub(super) left_by_stream: Option<u64>,
+    /// The number of differences for which its sketch is sized. With 0, it is listed without one.
+    pub(super) differences: u64,
+}
+
+/// What two sums of a range show.
+#[derive(Clone, Copy, Debug, Default)]
+struct Contrast {
+    /// The keys on the side that has more.
+    count: u64,
+    /// A lower bound on the keys that differ. It is 0 only if the range needs no further query.
+    differences: u64,
 }
 
 pub(super) struct Comparison<'e> {
@@ -48,11 +71,23 @@ pub(super) struct NoComparison;
 
 impl Range {
     pub(super) fn whole(view: &View) -> Self {
-        Self { path: TreePath::of_partition(view.prefix, view.bits), ask: TreeQuery::Sum, left_by_stream: None }
+        Self { ask: TreeQuery::Sum, ..Self::children(TreePath::of_partition(view.prefix, view.bits)) }
     }
 
     pub(super) fn children(path: TreePath) -> Self {
-        Self { path, ask: TreeQuery::Children, left_by_stream: None }
+        Self { path, ask: TreeQuery::Children, left_by_stream: None, differences: 0 }
+    }
+
+    pub(super) fn question(&self, view: View) -> TreeRequest {
+        TreeRequest { view, path: self.path, ask: self.ask }
+    }
+
+    /// The sketch for the peer, given the local answer.
+    pub(super) fn sketch(&self, here: &TreeAnswer) -> Sketch {
+        match here {
+            TreeAnswer::Keys { keys, more: false } => Sketch::of(keys, self.differences),
+            _ => Sketch::default(),
+        }
     }
 
     /// The approximate size of its answer, in keys.
@@ -63,17 +98,25 @@ impl Range {
         }
     }
 
-    /// The next query for a range that differs and has `count` keys. Its keys are listed if there are at most
-    /// `listed_max`.
-    fn closer(path: TreePath, count: u64, listed_max: u64) -> Self {
+    /// The next query for a range that differs. Its keys are listed if there are at most `listed_max`.
+    fn closer(path: TreePath, Contrast { count, differences }: Contrast, listed_max: u64) -> Self {
         let ask = if path.child(0).is_none() {
             TreeQuery::Keys(KEYS_DEEPEST_MAX)
         } else if count <= listed_max {
             TreeQuery::Keys((count as u32 + KEYS_SLACK).min(LEAF_KEYS_MAX))
         } else {
-            TreeQuery::Children
+            return Self::children(path);
         };
-        Self { path, ask, left_by_stream: None }
+        Self { path, ask, left_by_stream: None, differences }
+    }
+}
+
+impl Contrast {
+    fn total(parts: &[Self]) -> Self {
+        parts.iter().fold(Self::default(), |total, part| Self {
+            count: total.count.saturating_add(part.count),
+            differences: total.differences.saturating_add(part.differences),
+        })
     }
 }
 
@@ -82,9 +125,9 @@ impl Comparison<'_> {
     pub(super) fn compare(&mut self, range: Range, here: TreeAnswer, there: TreeAnswer) -> Result<(), NoComparison> {
         match (here, there) {
             (TreeAnswer::Sum(here), TreeAnswer::Sum(there)) if range.ask == TreeQuery::Sum => {
-                if self.descends(here, there) {
-                    let listed_max = KEYS_FEW.min(self.stream_threshold);
-                    self.ranges.push(Range::closer(range.path, here.count.max(there.count), listed_max));
+                let contrast = self.contrast(here, there);
+                if contrast.differences > 0 {
+                    self.ranges.push(Range::closer(range.path, contrast, KEYS_FEW.min(self.stream_threshold)));
                 }
                 Ok(())
             }
@@ -98,40 +141,69 @@ impl Comparison<'_> {
                 self.keys(range, &here, &there, more || more_there);
                 Ok(())
             }
+            (TreeAnswer::Keys { keys: here, more: false }, TreeAnswer::Abridged(there)) if range.differences > 0 => {
+                match there.restore(&here) {
+                    Some(there) => self.keys(range, &here, &there, false),
+                    None => self.ranges.push(Range { differences: 0, ..range }),
+                }
+                Ok(())
+            }
             _ => Err(NoComparison),
         }
     }
 
     fn children(&mut self, range: Range, here: &[TreeSum], there: &[TreeSum]) {
-        let streams = range.left_by_stream.is_none() && self.may_mostly_differ(here, there);
-        // Sums below a leaf would be computed by reading all its records, so it is listed instead.
-        let mut starts = Vec::new();
-        let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
-        for (path, (here, there)) in parts.zip(here.iter().zip(there)) {
-            if self.descends(*here, *there) {
-                if streams {
-                    starts.push(path.prefix);
-                } else {
-                    self.ranges.push(Range::closer(path, here.count.max(there.count), LEAF_KEYS_MAX.into()));
-                }
+        let parts: Vec<Contrast> = here.iter().zip(there).map(|(here, there)| self.contrast(*here, *there)).collect();
+        if range.left_by_stream.is_none() && self.may_mostly_differ(&parts) {
+            let differing = (0..=u8::MAX).zip(&parts).filter(|(_, part)| part.differences > 0);
+            let starts = differing.filter_map(|(at, _)| Some(range.path.child(at)?.prefix));
+            self.streams.push((range.path, starts.collect()));
+        } else {
+            self.cover(range.path, &parts);
+        }
+    }
+
+    /// Adds the cheapest queries that cover the differing ones of these children, which make up `path`. Returns their
+    /// cost, in listed keys.
+    fn cover(&mut self, path: TreePath, parts: &[Contrast]) -> u64 {
+        let (total, before) = (Contrast::total(parts), self.ranges.len());
+        let joined = KEYS_PER_LISTING.saturating_add(total.count);
+        if total.differences == 0 {
+            return 0;
+        }
+        if let [_, _, ..] = parts {
+            let ([low, high], (first, second)) = (path.halves(), parts.split_at(parts.len() / 2));
+            let apart = self.cover(low, first).saturating_add(self.cover(high, second));
+            if apart <= joined || total.count > KEYS_JOINED_MAX || path.child(0).is_none() {
+                return apart;
             }
+            self.ranges.truncate(before);
         }
-        if !starts.is_empty() {
-            self.streams.push((range.path, starts));
-        }
+        // Sums below a leaf would be computed by reading all its records, so it is listed instead.
+        self.ranges.push(Range::closer(path, total, LEAF_KEYS_MAX.into()));
+        joined
     }
 
     /// Whether a stream is worth trying. Sums cannot distinguish one difference in a child from many, but a stream's
     /// first page can.
-    fn may_mostly_differ(&self, here: &[TreeSum], there: &[TreeSum]) -> bool {
-        let occupied = here.iter().zip(there).filter(|(here, there)| here.count > 0 || there.count > 0);
-        let differing = occupied.clone().filter(|(here, there)| here != there);
-        let known = differing.clone().map(|(here, there)| here.count.abs_diff(there.count).max(1));
-        known.fold(0, u64::saturating_add) > self.stream_threshold && 2 * differing.count() >= occupied.count()
+    fn may_mostly_differ(&self, parts: &[Contrast]) -> bool {
+        let occupied = |parts: &[Contrast]| parts.iter().filter(|part| part.count > 0).count() as u64;
+        let differs = |part: &Contrast| part.differences > 0;
+        let (Some(first), Some(last)) = (parts.iter().position(differs), parts.iter().rposition(differs)) else {
+            return false;
+        };
+        // Equal children at either end may have been repaired already. Many in between show that differences are sparse.
+        let (span, differing) = (&parts[first..=last], parts.iter().filter(|part| differs(part)).count() as u64);
+        let equal_expected = span.iter().filter(|part| part.count > 0).map(chance_of_equality).sum::<u64>() / CERTAIN;
+        Contrast::total(parts).differences > self.stream_threshold
+            && 2 * differing >= occupied(parts)
+            && occupied(span).saturating_sub(differing) <= 2 * (equal_expected + 1)
     }
 
-    fn descends(&self, here: TreeSum, there: TreeSum) -> bool {
-        here != there || (self.verifies && here.count > 0)
+    fn contrast(&self, here: TreeSum, there: TreeSum) -> Contrast {
+        let descends = here != there || (self.verifies && here.count > 0);
+        let differences = if descends { here.count.abs_diff(there.count).max(1) } else { 0 };
+        Contrast { count: here.count.max(there.count), differences }
     }
 
     fn keys(&mut self, range: Range, here: &[(StoreKey, u128)], there: &[(StoreKey, u128)], more: bool) {
@@ -165,11 +237,18 @@ impl Comparison<'_> {
     }
 }
 
+/// The probability that none of a range's keys differ, if just enough records differ for a stream to continue.
+fn chance_of_equality(range: &Contrast) -> u64 {
+    let one_more_key = |chance: &u64| Some(chance - chance.div_ceil(RECORDS_PER_DIFFERENCE_MAX.unsigned_abs()));
+    let mut chances = iter::successors(Some(CERTAIN), one_more_key).take_while(|chance| *chance > 0);
+    chances.nth(range.count as usize).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use std::{vec, vec::Vec};
 
-    use super::{Comparison, KEYS_DEEPEST_MAX, KEYS_FEW, NoComparison, Range, StoreKey};
+    use super::{Comparison, Contrast, KEYS_DEEPEST_MAX, KEYS_FEW, NoComparison, Range, StoreKey};
     use crate::{
         layout::View,
         operation::{ErrorCode, Failure},
@@ -192,7 +271,7 @@ mod tests {
             streams: &mut Vec::new(),
             stream_threshold: u64::MAX,
         };
-        comparison.compare(Range { path, ask, left_by_stream: None }, here, there)?;
+        comparison.compare(Range { ask, ..Range::children(path) }, here, there)?;
         Ok((ranges, differing))
     }
 
@@ -241,6 +320,18 @@ mod tests {
     }
 
     #[test]
+    fn small_leaves_that_differ_are_listed_together_if_they_are_close() {
+        let mut there = vec![sum(15, 1); 256];
+        for part in [0x10, 0x11, 0x13, 0x80].into_iter().chain(0xe0..=0xff) {
+            there[part] = sum(15, 2);
+        }
+        let here = TreeAnswer::Children(vec![sum(15, 1); 256]);
+        let (ranges, _) = compare(whole(), TreeQuery::Children, here, TreeAnswer::Children(there)).unwrap();
+        let listed: Vec<_> = ranges.iter().map(|it| (it.path.prefix >> 52, it.path.bits, it.differences)).collect();
+        assert_eq!(listed, [(0xa10, 10, 3), (0xa80, 12, 1), (0xae0, 8, 16), (0xaf0, 8, 16)]);
+    }
+
+    #[test]
     fn keys_that_differ_or_that_one_side_lacks_are_found_and_foreign_ones_are_not_believed() {
         let first = 0xa << 60;
         let here = keys(&[(key(first, 1), 1), (key(first, 2), 2), (key(first, 3), 3)], false);
@@ -257,7 +348,10 @@ mod tests {
         assert_eq!((ranges.len(), differing.len()), (1, 0));
         assert_eq!(ranges[0].ask, TreeQuery::Children);
         let deepest = TreePath { prefix: first, bits: 60 };
-        assert_eq!(Range::closer(deepest, 1_000_000, KEYS_FEW).ask, TreeQuery::Keys(KEYS_DEEPEST_MAX));
+        assert_eq!(
+            Range::closer(deepest, Contrast { count: 1_000_000, differences: 1 }, KEYS_FEW).ask,
+            TreeQuery::Keys(KEYS_DEEPEST_MAX)
+        );
         let other = keys(&[(key(first, 1), 2), (key(first, 2), 2), (key(first, 9), 9)], false);
         let (ranges, differing) = compare(deepest, TreeQuery::Keys(2), some(true), other).unwrap();
         assert_eq!(ranges, []);

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The stream continues while at least one in this many records differs. Below that, listing keys sends fewer bytes.
-const RECORDS_PER_DIFFERENCE_MAX: i64 = 4;
+pub(super) const RECORDS_PER_DIFFERENCE_MAX: i64 = 4;
 
 /// The longest run of equal records that is read at the start, and after many differences.
 const CREDIT_INITIAL: i64 = 16;

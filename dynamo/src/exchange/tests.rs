@@ -19,6 +19,7 @@ use crate::{
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
 
+mod sketches;
 mod streams;
 
 const VIEW: View = View { prefix: 0, bits: 0, lo: 1, hi: 1 };
@@ -34,6 +35,10 @@ struct Owners {
     there: Records,
     queries: Vec<TreeQuery>,
     keys_listed: usize,
+    /// The cells of all sketches, which take a byte each.
+    cells: usize,
+    /// Like a node of 0.4.0.
+    ignores_sketches: bool,
     operations: usize,
     streams: bool,
     /// The number of records in each page that was read.
@@ -134,10 +139,12 @@ impl Owners {
                 merge(&mut self.here, store_key, &record);
                 RoundAnswer::Written(ReplicaReply::Stored)
             }
-            RoundRequest::Tree { question, .. } => {
+            RoundRequest::Tree { question, sketch, .. } => {
                 let answer = tree(&self.there, &question);
+                let answer = if self.ignores_sketches { answer } else { sketch.abridge(answer) };
+                self.cells += sketch.0.len();
                 self.queries.push(question.ask);
-                self.keys_listed += if let TreeAnswer::Keys { keys, .. } = &answer { keys.len() } else { 0 };
+                self.keys_listed += answer.keys().len();
                 RoundAnswer::Tree(answer)
             }
             RoundRequest::Peer { operation, .. } => {
@@ -231,9 +238,11 @@ fn a_write_that_is_on_its_way_is_no_difference() {
 fn a_store_that_can_not_be_compared_is_a_matter_for_an_operator() {
     for (code, end) in [(ErrorCode::Corrupt, TaskResult::NeedsOperator), (ErrorCode::Overloaded, TaskResult::Failed)] {
         let mut exchange = Exchange::new(VIEW, PEER, CONFIRM_MS);
-        assert!(matches!(exchange.next(Tick(0), Vec::new(), RoundSize::MAX), TaskStep::Ask(_)));
-        let answers = [TreeAnswer::Sum(TreeSum::default()), TreeAnswer::Failed(Failure::new(code, "no tree"))];
-        let next = exchange.next(Tick(0), answers.map(RoundAnswer::Tree).to_vec(), RoundSize::MAX);
+        for answers in [Vec::new(), vec![RoundAnswer::Tree(TreeAnswer::Sum(TreeSum::default()))]] {
+            assert!(matches!(exchange.next(Tick(0), answers, RoundSize::MAX), TaskStep::Ask(_)));
+        }
+        let there = RoundAnswer::Tree(TreeAnswer::Failed(Failure::new(code, "no tree")));
+        let next = exchange.next(Tick(0), vec![there], RoundSize::MAX);
         assert_eq!(next, TaskStep::End(end), "{code:?}");
     }
 }

@@ -45,6 +45,9 @@ struct Round {
     cost: Cost,
     is_answer_charged: Vec<bool>,
     resume_at: Tick,
+    /// It only queries the local tree, and is paid for with the next round, which asks the peer the same. Writes
+    /// during a pause between the two would look like differences.
+    is_paid_later: bool,
 }
 
 impl Backpressure {
@@ -73,6 +76,10 @@ impl Pacer {
         let round = mem::take(&mut task.round);
         let charged = answers.iter().zip(round.is_answer_charged).filter(|(_, is_charged)| *is_charged);
         let cost = round.cost + charged.map(|(answer, _)| answer.cost()).sum();
+        if round.is_paid_later {
+            task.round = Round { cost, resume_at: round.resume_at, ..Round::default() };
+            return (Cost::default(), now);
+        }
         if cost == Cost::default() {
             return (cost, now);
         }
@@ -95,9 +102,10 @@ impl Pacer {
 impl TaskPace {
     pub(super) fn start_round(&mut self, requests: &[RoundRequest]) {
         self.round = Round {
-            cost: requests.iter().map(RoundRequest::cost).sum(),
+            cost: self.round.cost + requests.iter().map(RoundRequest::cost).sum(),
             is_answer_charged: requests.iter().map(RoundRequest::is_answer_charged).collect(),
-            ..Round::default()
+            resume_at: self.round.resume_at,
+            is_paid_later: requests.iter().all(|request| matches!(request, RoundRequest::LocalTree { .. })),
         };
     }
 
@@ -116,7 +124,8 @@ mod tests {
     use crate::{
         ident::StoreKey,
         layout::{NodeIndex, View},
-        peer::{MoveAnswer, MoveQuery, MoveRequest},
+        merkle::Sketch,
+        peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
     };
 
     /// The records that an idle node fetches in a second with 1 ms round trips, and the size of its last round.
@@ -141,6 +150,20 @@ mod tests {
         assert_eq!(fetch(Backpressure(0).encode()).1, RoundSize::MAX);
         assert_eq!(fetch(Backpressure(9).encode()), (6_400, RoundSize::MIN));
         assert_eq!(Backpressure::decode(u32::MAX), Backpressure(PAUSE_MAX_MS));
+    }
+
+    #[test]
+    fn a_local_query_is_paid_for_after_the_same_query_to_the_peer() {
+        let mut pacer = Pacer::new(Arc::default());
+        let mut task = pacer.start_task(Tick(0), false);
+        let (view, path) = (View { prefix: 0, bits: 0, lo: 1, hi: 1 }, TreePath { prefix: 0, bits: 0 });
+        let question = TreeRequest { view, path, ask: TreeQuery::Children };
+        let answers = [RoundAnswer::Tree(TreeAnswer::Children(vec![TreeSum::default(); 256]))];
+        task.start_round(&[RoundRequest::LocalTree { question }]);
+        task.apply(Tick(0), Backpressure(70));
+        assert_eq!(pacer.end_round(Tick(0), &mut task, &answers), (Cost::default(), Tick(0)));
+        task.start_round(&[RoundRequest::Tree { to: NodeIndex(1), question, sketch: Sketch::default() }]);
+        assert_eq!(pacer.end_round(Tick(1), &mut task, &answers), (answers[0].cost() + answers[0].cost(), Tick(70)));
     }
 
     #[test]

@@ -25,6 +25,12 @@ impl TreePath {
         (bits <= BITS_MAX).then(|| Self { prefix: self.prefix | u64::from(part) << (BITS_MAX - bits), bits })
     }
 
+    /// The two ranges with one more bit. The path must have fewer than 64.
+    pub(crate) fn halves(&self) -> [Self; 2] {
+        let bits = self.bits + 1;
+        [0, 1].map(|half| Self { prefix: self.prefix | half << (BITS_MAX - bits), bits })
+    }
+
     /// The parent range, and the position of this range in it.
     pub fn parent(&self) -> Option<(Self, u8)> {
         let bits = self.bits.checked_sub(STEP_BITS)?;

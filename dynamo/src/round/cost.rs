@@ -8,16 +8,15 @@ use bytes::Bytes;
 use super::{RoundAnswer, RoundRequest};
 use crate::{
     ident::StoreKey,
-    peer::{MoveAnswer, TreeAnswer},
+    peer::{KEY_BYTES, MoveAnswer, TreeAnswer},
     replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
 
 /// Reading or writing a record takes about as long as transferring this many bytes.
 const RECORD_WORK: u64 = 2_048;
 
-/// The size of a sum and of a listed key in a message.
+/// The size of a sum in a message.
 const SUM_BYTES: u64 = 16;
-const KEY_BYTES: u64 = 64;
 
 /// The cost of a request or response. Control messages, such as view fences and root sums, are free, so that they never
 /// wait behind bulk data.
@@ -63,7 +62,10 @@ impl Cost {
         match answer {
             TreeAnswer::Children(children) => Self::work(children.len() as u64 * SUM_BYTES),
             // Only the node that read the records knows their size, and charges that separately.
-            TreeAnswer::Keys { keys, .. } => Self::work(RECORD_WORK + keys.len() as u64 * 2 * KEY_BYTES),
+            TreeAnswer::Keys { keys, .. } => Self::work(RECORD_WORK + keys.len() as u64 * KEY_BYTES),
+            TreeAnswer::Abridged(answer) => {
+                Self::work(RECORD_WORK + answer.matched.len() as u64 + answer.keys.len() as u64 * KEY_BYTES)
+            }
             TreeAnswer::Sum(_) | TreeAnswer::Stale(_) | TreeAnswer::Failed(_) => Self::default(),
         }
     }

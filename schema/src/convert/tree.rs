@@ -5,12 +5,13 @@
 
 use dynamo::{
     ident::StoreKey,
+    merkle::{CELLS_MAX, Sketch},
     operation::Failure,
-    peer::{TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
+    peer::{AbridgedKeys, TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
 };
 
 use super::{
-    check_limit, decode_failure, decode_fixed, encode_failure, invalid, list_length,
+    check_limit, decode_failure, decode_fixed, encode_failure, invalid, list_length, malformed,
     operation::{halves, whole},
     peer::{decode_view, encode_view, malformed_reply},
 };
@@ -28,11 +29,14 @@ const CHILDREN: usize = 256;
 /// Maximum length of a path in the tree, in bits.
 const PATH_BITS_MAX: u8 = 64;
 
+/// The requests of a call, or the reason why one is invalid.
+pub type TreeQuestions = Vec<Result<(TreeRequest, Sketch), Failure>>;
+
 /// Reads the requests of a call. An invalid one gets an error of its own; if there are too many, the whole call is
 /// refused.
 pub fn decode_tree_questions(
     questions: capnp::struct_list::Reader<'_, wire::tree_question::Owned>,
-) -> Result<Vec<Result<TreeRequest, Failure>>, Failure> {
+) -> Result<TreeQuestions, Failure> {
     check_limit("questions", TREE_QUESTIONS_MAX, questions.len() as usize, "questions")?;
     Ok(questions.iter().map(question).collect())
 }
@@ -40,13 +44,16 @@ pub fn decode_tree_questions(
 /// Writes requests into a list of the same length.
 pub fn encode_tree_questions<'a>(
     mut list: capnp::struct_list::Builder<'_, wire::tree_question::Owned>,
-    questions: impl IntoIterator<Item = &'a TreeRequest>,
+    questions: impl IntoIterator<Item = &'a (TreeRequest, Sketch)>,
 ) {
-    for (at, TreeRequest { view, path, ask }) in (0..list.len()).zip(questions) {
+    for (at, (TreeRequest { view, path, ask }, Sketch(sketch))) in (0..list.len()).zip(questions) {
         let mut wire = list.reborrow().get(at);
         encode_view(wire.reborrow().init_view(), view);
         wire.set_path(path.prefix);
         wire.set_path_bits(path.bits);
+        if !sketch.is_empty() {
+            wire.set_sketch(sketch);
+        }
         match ask {
             TreeQuery::Sum => wire.set_sum(()),
             TreeQuery::Children => wire.set_children(()),
@@ -92,15 +99,14 @@ pub fn encode_tree_answers<'a>(
             }
             TreeAnswer::Keys { keys, more } => {
                 wire.set_more(*more);
-                let mut list = wire.init_keys(list_length(keys.len()));
-                for (at, (store_key, digest)) in (0..list.len()).zip(keys) {
-                    let mut entry = list.reborrow().get(at);
-                    entry.set_store_key(&store_key.0);
-                    let (high, low) = halves(*digest);
-                    let mut digest = entry.init_digest();
-                    digest.set_high(high);
-                    digest.set_low(low);
-                }
+                encode_keys(wire.init_keys(list_length(keys.len())), keys);
+            }
+            TreeAnswer::Abridged(AbridgedKeys { matched, keys, whole }) => {
+                let mut wire = wire.init_abridged();
+                let mut list = wire.reborrow().init_matched(list_length(matched.len()));
+                (0..list.len()).zip(matched).for_each(|(at, is_matched)| list.set(at, *is_matched));
+                encode_keys(wire.reborrow().init_keys(list_length(keys.len())), keys);
+                encode_sum(wire.init_whole(), whole);
             }
             TreeAnswer::Stale(view) => encode_view(wire.init_stale(), view),
             TreeAnswer::Failed(failure) => encode_failure(wire.init_error(), failure),
@@ -108,15 +114,7 @@ pub fn encode_tree_answers<'a>(
     }
 }
 
-/// The number of keys in a reply, for keeping within [`TREE_KEYS_MAX`].
-pub fn tree_answer_keys(answer: &TreeAnswer) -> usize {
-    match answer {
-        TreeAnswer::Keys { keys, .. } => keys.len(),
-        TreeAnswer::Sum(_) | TreeAnswer::Children(_) | TreeAnswer::Stale(_) | TreeAnswer::Failed(_) => 0,
-    }
-}
-
-fn question(question: wire::tree_question::Reader<'_>) -> Result<TreeRequest, Failure> {
+fn question(question: wire::tree_question::Reader<'_>) -> Result<(TreeRequest, Sketch), Failure> {
     let view = decode_view(question.get_view())?;
     let path = TreePath { prefix: question.get_path(), bits: question.get_path_bits() };
     if path.bits > PATH_BITS_MAX || path.bits < view.bits {
@@ -140,11 +138,12 @@ fn question(question: wire::tree_question::Reader<'_>) -> Result<TreeRequest, Fa
         Ok(wire::tree_question::Keys(most)) => TreeQuery::Keys(most),
         Err(unknown) => return Err(invalid("question", format_args!("kind {} is unknown to this node", unknown.0))),
     };
-    Ok(TreeRequest { view, path, ask })
+    let sketch = question.get_sketch().map_err(|error| malformed("sketch", error))?;
+    check_limit("sketch", CELLS_MAX, sketch.len(), "cells")?;
+    Ok((TreeRequest { view, path, ask }, Sketch(sketch.to_vec())))
 }
 
 fn answer(wire: wire::tree_answer::Reader<'_>, keys_left: &mut usize) -> Result<TreeAnswer, Failure> {
-    let unreadable = |error: capnp::Error| malformed_reply(error.to_string());
     match wire.which() {
         Ok(wire::tree_answer::Sum(sum)) => Ok(TreeAnswer::Sum(decode_sum(sum.map_err(unreadable)?))),
         Ok(wire::tree_answer::Children(children)) => {
@@ -155,24 +154,19 @@ fn answer(wire: wire::tree_answer::Reader<'_>, keys_left: &mut usize) -> Result<
             Ok(TreeAnswer::Children(children.iter().map(decode_sum).collect()))
         }
         Ok(wire::tree_answer::Keys(keys)) => {
-            let keys = keys.map_err(unreadable)?;
-            let count = keys.len() as usize;
-            *keys_left = keys_left
-                .checked_sub(count)
-                .ok_or_else(|| malformed_reply(format!("received more than {TREE_KEYS_MAX} keys at once")))?;
-            let mut read: Vec<(StoreKey, u128)> = Vec::with_capacity(count);
-            for key in keys.iter() {
-                let store_key = StoreKey(
-                    decode_fixed("storeKey", key.get_store_key())
-                        .map_err(|failure| malformed_reply(failure.message.into_owned()))?,
-                );
-                if read.last().is_some_and(|(last, _)| *last >= store_key) {
-                    return Err(malformed_reply("keys are not in ascending order".to_owned()));
-                }
-                let digest = key.get_digest().map_err(unreadable)?;
-                read.push((store_key, whole(digest.get_high(), digest.get_low())));
+            Ok(TreeAnswer::Keys { keys: decode_keys(keys.map_err(unreadable)?, keys_left)?, more: wire.get_more() })
+        }
+        Ok(wire::tree_answer::Abridged(abridged)) => {
+            let abridged = abridged.map_err(unreadable)?;
+            let matched = abridged.get_matched().map_err(unreadable)?;
+            if matched.len() as usize > CELLS_MAX {
+                return Err(malformed_reply(format!("{} cells, but a sketch has at most {CELLS_MAX}", matched.len())));
             }
-            Ok(TreeAnswer::Keys { keys: read, more: wire.get_more() })
+            Ok(TreeAnswer::Abridged(AbridgedKeys {
+                matched: matched.iter().collect(),
+                keys: decode_keys(abridged.get_keys().map_err(unreadable)?, keys_left)?,
+                whole: decode_sum(abridged.get_whole().map_err(unreadable)?),
+            }))
         }
         Ok(wire::tree_answer::Stale(view)) => {
             decode_view(view).map(TreeAnswer::Stale).map_err(|failure| malformed_reply(failure.message.into_owned()))
@@ -180,6 +174,44 @@ fn answer(wire: wire::tree_answer::Reader<'_>, keys_left: &mut usize) -> Result<
         Ok(wire::tree_answer::Error(error)) => Ok(TreeAnswer::Failed(error.map_or_else(unreadable, decode_failure))),
         Err(unknown) => Err(malformed_reply(format!("unknown response kind {}", unknown.0))),
     }
+}
+
+fn decode_keys(
+    keys: capnp::struct_list::Reader<'_, wire::tree_key::Owned>,
+    keys_left: &mut usize,
+) -> Result<Vec<(StoreKey, u128)>, Failure> {
+    let count = keys.len() as usize;
+    *keys_left = keys_left
+        .checked_sub(count)
+        .ok_or_else(|| malformed_reply(format!("received more than {TREE_KEYS_MAX} keys at once")))?;
+    let mut read: Vec<(StoreKey, u128)> = Vec::with_capacity(count);
+    for key in keys.iter() {
+        let store_key = StoreKey(
+            decode_fixed("storeKey", key.get_store_key())
+                .map_err(|failure| malformed_reply(failure.message.into_owned()))?,
+        );
+        if read.last().is_some_and(|(last, _)| *last >= store_key) {
+            return Err(malformed_reply("keys are not in ascending order".to_owned()));
+        }
+        let digest = key.get_digest().map_err(unreadable)?;
+        read.push((store_key, whole(digest.get_high(), digest.get_low())));
+    }
+    Ok(read)
+}
+
+fn encode_keys(mut list: capnp::struct_list::Builder<'_, wire::tree_key::Owned>, keys: &[(StoreKey, u128)]) {
+    for (at, (store_key, digest)) in (0..list.len()).zip(keys) {
+        let mut entry = list.reborrow().get(at);
+        entry.set_store_key(&store_key.0);
+        let (high, low) = halves(*digest);
+        let mut digest = entry.init_digest();
+        digest.set_high(high);
+        digest.set_low(low);
+    }
+}
+
+fn unreadable(error: capnp::Error) -> Failure {
+    malformed_reply(error.to_string())
 }
 
 fn decode_sum(sum: wire::tree_sum::Reader<'_>) -> TreeSum {

@@ -8,10 +8,14 @@ use capnp::{
 use dynamo::{
     ident::StoreKey,
     layout::View,
+    merkle::{CELLS_MAX, Sketch},
     operation::{ErrorCode, Failure},
-    peer::{TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
+    peer::{AbridgedKeys, TreeAnswer, TreePath, TreeQuery, TreeRequest, TreeSum},
 };
-use proptest::{collection::vec, prelude::*};
+use proptest::{
+    collection::{btree_map, vec},
+    prelude::*,
+};
 use schema::{
     convert::{self, TREE_KEYS_MAX, TREE_QUESTIONS_MAX},
     peer_capnp,
@@ -21,7 +25,7 @@ fn message() -> Builder<HeapAllocator> {
     Builder::new_default()
 }
 
-fn asked(questions: &[TreeRequest]) -> Vec<Result<TreeRequest, Failure>> {
+fn asked(questions: &[(TreeRequest, Sketch)]) -> Vec<Result<(TreeRequest, Sketch), Failure>> {
     let mut message = message();
     let root = message.init_root::<peer_capnp::tree_request::Builder<'_>>();
     let mut list = root.init_questions(questions.len() as u32);
@@ -41,13 +45,14 @@ fn view(prefix: u32, bits: u8) -> View {
     View { prefix, bits, lo: 3, hi: 4 }
 }
 
-fn question() -> impl Strategy<Value = TreeRequest> {
+fn question() -> impl Strategy<Value = (TreeRequest, Sketch)> {
     let ask = prop_oneof![Just(TreeQuery::Sum), Just(TreeQuery::Children), any::<u32>().prop_map(TreeQuery::Keys)];
-    (any::<u64>(), 0..=20_u8, 0..=36_u8, ask).prop_map(|(id, bits, deeper, ask)| {
+    (any::<u64>(), 0..=20_u8, 0..=36_u8, ask, vec(any::<u8>(), 0..40)).prop_map(|(id, bits, deeper, ask, sketch)| {
         let path_bits = bits + deeper;
         let first = |bits: u8| if bits == 0 { 0 } else { id >> (64 - bits) << (64 - bits) };
         let prefix = if bits == 0 { 0 } else { (id >> (64 - bits)) as u32 };
-        TreeRequest { view: view(prefix, bits), path: TreePath { prefix: first(path_bits), bits: path_bits }, ask }
+        let path = TreePath { prefix: first(path_bits), bits: path_bits };
+        (TreeRequest { view: view(prefix, bits), path, ask }, Sketch(sketch))
     })
 }
 
@@ -55,15 +60,17 @@ fn sum() -> impl Strategy<Value = TreeSum> {
     any::<(u64, u64)>().prop_map(|(count, sum)| TreeSum { count, sum })
 }
 
+fn keys() -> impl Strategy<Value = Vec<(StoreKey, u128)>> {
+    btree_map(any::<[u8; 32]>().prop_map(StoreKey), any::<u128>(), 0..50).prop_map(Vec::from_iter)
+}
+
 fn answer() -> impl Strategy<Value = TreeAnswer> {
     prop_oneof![
         sum().prop_map(TreeAnswer::Sum),
         vec(sum(), 256).prop_map(TreeAnswer::Children),
-        (vec(any::<([u8; 32], u128)>(), 0..50), any::<bool>()).prop_map(|(mut keys, more)| {
-            keys.sort_unstable();
-            keys.dedup_by_key(|(key, _)| *key);
-            TreeAnswer::Keys { keys: keys.into_iter().map(|(key, digest)| (StoreKey(key), digest)).collect(), more }
-        }),
+        (keys(), any::<bool>()).prop_map(|(keys, more)| TreeAnswer::Keys { keys, more }),
+        (vec(any::<bool>(), 0..40), keys(), sum())
+            .prop_map(|(matched, keys, whole)| TreeAnswer::Abridged(AbridgedKeys { matched, keys, whole })),
         Just(TreeAnswer::Stale(view(5, 3))),
         Just(TreeAnswer::Failed(Failure::new(ErrorCode::StaleView, "this node holds no such partition"))),
     ]
@@ -72,7 +79,7 @@ fn answer() -> impl Strategy<Value = TreeAnswer> {
 proptest! {
     #[test]
     fn questions_arrive_as_they_were_asked(questions in vec(question(), 0..20)) {
-        let expected: Vec<Result<TreeRequest, Failure>> = questions.iter().copied().map(Ok).collect();
+        let expected: Vec<Result<_, Failure>> = questions.iter().cloned().map(Ok).collect();
         prop_assert_eq!(asked(&questions), expected);
     }
 
@@ -100,7 +107,7 @@ proptest! {
             && let Ok(list) = reply.get_answers()
         {
             let read = convert::decode_tree_answers(list, answers.len());
-            let keys: usize = read.iter().flatten().map(convert::tree_answer_keys).sum();
+            let keys: usize = read.iter().flatten().map(|answer| answer.keys().len()).sum();
             prop_assert!(keys <= TREE_KEYS_MAX);
         }
         let mut message = Builder::new_default();
@@ -116,7 +123,7 @@ proptest! {
             && let Ok(list) = request.get_questions()
             && let Ok(read) = convert::decode_tree_questions(list)
         {
-            for question in read.into_iter().flatten() {
+            for (question, _) in read.into_iter().flatten() {
                 prop_assert!(question.path.bits >= question.view.bits && question.path.bits <= 64);
             }
         }
@@ -134,9 +141,20 @@ fn paths_that_lead_out_of_their_partition_are_refused() {
         (view(9, 3), TreePath { prefix: 0, bits: 3 }, TreeQuery::Sum, "view"),
     ];
     for (view, path, ask, field) in odd {
-        let failure = asked(&[TreeRequest { view, path, ask }]).remove(0).unwrap_err();
+        let failure = asked(&[(TreeRequest { view, path, ask }, Sketch::default())]).remove(0).unwrap_err();
         assert_eq!(failure.code, ErrorCode::InvalidRequest);
         assert!(failure.message.starts_with(field), "{}", failure.message);
+    }
+}
+
+#[test]
+fn sketches_and_their_answers_have_a_bounded_number_of_cells() {
+    let question = TreeRequest { view: view(0, 0), path: TreePath { prefix: 0, bits: 0 }, ask: TreeQuery::Keys(9) };
+    for (cells, is_accepted) in [(CELLS_MAX, true), (CELLS_MAX + 1, false)] {
+        assert_eq!(asked(&[(question, Sketch(vec![1; cells]))])[0].is_ok(), is_accepted);
+        let answer = AbridgedKeys { matched: vec![true; cells], keys: Vec::new(), whole: TreeSum::default() };
+        let read = answered(&[TreeAnswer::Abridged(answer)]).unwrap();
+        assert_eq!(matches!(read[0], TreeAnswer::Abridged(_)), is_accepted);
     }
 }
 

@@ -13,6 +13,7 @@ use dynamo::{
     hint::{HintKey, HintUsage},
     ident::{NodeId, OpId, StoreKey},
     layout::{Layout, Member, View, delta::Delta},
+    merkle::Sketch,
     operation::{Action, Basis, Consistency, Operation},
     peer::{MoveQuery, MoveRequest, TreePath, TreeQuery, TreeRequest},
     planner::{Desired, plan},
@@ -178,7 +179,9 @@ pub fn structs() -> Seeds {
             "tree",
             words::<tree_request::Owned>(|wire| {
                 let ask = |ask| TreeRequest { view, path: TreePath { prefix: 1 << 63, bits: 1 }, ask };
-                convert::encode_tree_questions(wire.init_questions(2), &[ask(TreeQuery::Sum), ask(TreeQuery::Keys(9))]);
+                let questions =
+                    [(ask(TreeQuery::Sum), Sketch::default()), (ask(TreeQuery::Keys(9)), Sketch(vec![1, 2]))];
+                convert::encode_tree_questions(wire.init_questions(2), &questions);
             }),
         ),
         (

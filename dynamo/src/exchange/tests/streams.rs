@@ -42,13 +42,14 @@ fn each_record_goes_only_to_the_side_that_lacks_it_and_siblings_survive() {
 }
 
 #[test]
-fn sparse_differences_in_most_leaves_cost_three_samples() {
+fn sparse_differences_in_all_leaves_cost_three_samples() {
     let mut owners = in_sync();
-    for number in (0..KEYS).step_by(10) {
-        owners.here.remove(&address(number).store_key);
+    for part in 0..=u8::MAX {
+        let last = *owners.here.keys().rfind(|key| key.0[0] == part).unwrap();
+        owners.here.remove(&last);
     }
-    assert_eq!(owners.sync(|_| {}).pulled, 400);
-    assert!(owners.pages.len() <= 3, "{:?}", owners.pages);
+    assert_eq!(owners.sync(|_| {}).pulled, 256);
+    assert!((1..=3).contains(&owners.pages.len()), "{:?}", owners.pages);
 }
 
 #[test]

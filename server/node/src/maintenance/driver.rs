@@ -274,8 +274,8 @@ impl Driver {
     fn execute(&self, state: &mut State, call: CallId, ask: RoundRequest, answers: &mut Vec<Answered>) {
         let (node, local) = (&*self.node, &mut state.local);
         match ask {
-            RoundRequest::Tree { to, question } => match state.links.use_link(to) {
-                Some(link) => link.questions.push_back((call, question)),
+            RoundRequest::Tree { to, question, sketch } => match state.links.use_link(to) {
+                Some(link) => link.questions.push_back((call, (question, sketch))),
                 None => answers.push((call, RoundAnswer::NotSent)),
             },
             RoundRequest::Peer { to, operation } => {

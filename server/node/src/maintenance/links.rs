@@ -16,6 +16,7 @@ use dynamo::{
     coordinator::CallId,
     layout::NodeIndex,
     maintenance::{Backpressure, Input, round_of},
+    merkle::Sketch,
     operation::Failure,
     peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeQuery, TreeRequest},
     replica::{ReplicaReply, ReplicaRequest},
@@ -70,6 +71,8 @@ const IDLE_PINGS_MAX: u32 = 3;
 const WAIT_MIN_MS: u64 = 100;
 const WAIT_MAX_MS: u64 = 1_600;
 
+type TreeCall = (CallId, (TreeRequest, Sketch));
+
 /// The links to all nodes, by node index.
 #[derive(Default)]
 pub(super) struct Links {
@@ -85,7 +88,7 @@ pub(super) struct Link {
     /// Whether calls are accepted. Without a connection, they wait for an attempt to open one.
     is_reachable: bool,
     idle_pings: u32,
-    pub(super) questions: VecDeque<(CallId, TreeRequest)>,
+    pub(super) questions: VecDeque<TreeCall>,
     pub(super) operations: VecDeque<(CallId, ReplicaRequest)>,
     pub(super) movements: VecDeque<(CallId, MoveRequest)>,
     in_flight: usize,
@@ -100,7 +103,7 @@ pub(super) struct Link {
 /// A call that is about to be sent.
 pub(super) enum Outgoing {
     /// Questions about the node's Merkle trees.
-    Questions(NodeIndex, Capabilities, Vec<(CallId, TreeRequest)>),
+    Questions(NodeIndex, Capabilities, Vec<TreeCall>),
     /// Operations for its replica.
     Operations(NodeIndex, Capabilities, Vec<(CallId, ReplicaRequest)>),
     /// Questions about moving partitions.
@@ -227,9 +230,9 @@ impl Links {
 }
 
 /// How many of the queued tree questions the next call takes: the keys of one answer are limited.
-fn questions_of_a_call(waiting: &VecDeque<(CallId, TreeRequest)>) -> usize {
+fn questions_of_a_call(waiting: &VecDeque<TreeCall>) -> usize {
     let mut keys = 0;
-    let fits = |(_, question): &&(CallId, TreeRequest)| {
+    let fits = |(_, (question, _)): &&TreeCall| {
         keys += if let TreeQuery::Keys(most) = question.ask { most as usize } else { 0 };
         keys <= CALL_KEYS_MAX
     };
@@ -270,7 +273,7 @@ impl Outgoing {
     }
 }
 
-async fn ask(driver: Rc<Driver>, to: NodeIndex, capabilities: &Capabilities, items: Vec<(CallId, TreeRequest)>) {
+async fn ask(driver: Rc<Driver>, to: NodeIndex, capabilities: &Capabilities, items: Vec<TreeCall>) {
     let mut request = capabilities.peer.tree_request();
     let mut wire = request.get().init_request();
     header(&driver).encode(wire.reborrow().init_header());

@@ -18,7 +18,7 @@ use dynamo::{
     layout::NodeIndex,
     maintenance::Backpressure,
     operation::{ErrorCode, Failure},
-    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer},
     reap::{self, Mark},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     round::Cost,
@@ -27,10 +27,10 @@ use futures_util::future::LocalBoxFuture;
 use schema::{
     convert::{
         BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, ReplyHeader, RequestHeader, SettingsReply,
-        SettingsRequest, StageReply, TREE_KEYS_MAX, TraceContext, decode_move_questions, decode_peer_operations,
-        decode_stage, decode_tree_questions, encode_ballot_answer, encode_failure, encode_move_answers,
-        encode_peer_results, encode_tree_answers, move_answer_bytes, peer_operation_bytes, read_call, tree_answer_keys,
-        write_reply,
+        SettingsRequest, StageReply, TREE_KEYS_MAX, TraceContext, TreeQuestions, decode_move_questions,
+        decode_peer_operations, decode_stage, decode_tree_questions, encode_ballot_answer, encode_failure,
+        encode_move_answers, encode_peer_results, encode_tree_answers, move_answer_bytes, peer_operation_bytes,
+        read_call, write_reply,
     },
     peer_capnp::{move_request, peer, peer_request, tree_request},
 };
@@ -145,7 +145,7 @@ impl Peer {
         &self,
         arrival: &Arrival<'_>,
         request: tree_request::Reader<'_>,
-    ) -> Result<(Vec<Result<TreeRequest, Failure>>, Admitted), Failure> {
+    ) -> Result<(TreeQuestions, Admitted), Failure> {
         let header = RequestHeader::decode(request.get_header())?;
         self.note_header(&header);
         arrival.lifecycle().check_serving()?;
@@ -235,15 +235,21 @@ impl Peer {
     }
 
     /// Answers questions one by one, and lets other tasks run in between.
-    async fn answer(&self, questions: Vec<Result<TreeRequest, Failure>>, bytes_read: &mut u64) -> Vec<TreeAnswer> {
+    async fn answer(&self, questions: TreeQuestions, bytes_read: &mut u64) -> Vec<TreeAnswer> {
         let (mut answers, mut keys, mut began) = (Vec::with_capacity(questions.len()), 0, Instant::now());
         for question in questions {
             let answer = match question {
                 Err(failure) => TreeAnswer::Failed(failure),
                 Ok(_) if keys >= TREE_KEYS_MAX => TreeAnswer::Failed(left_behind()),
-                Ok(question) => catch_up::tree(&self.driver.node.membership, &question, bytes_read).await,
+                Ok((question, sketch)) => {
+                    sketch.abridge(catch_up::tree(&self.driver.node.membership, &question, bytes_read).await)
+                }
             };
-            keys += tree_answer_keys(&answer);
+            // The limit also bounds the work of a call, so keys that are left out count too.
+            keys += match &answer {
+                TreeAnswer::Abridged(abridged) => abridged.whole.count as usize,
+                other => other.keys().len(),
+            };
             answers.push(if keys > TREE_KEYS_MAX { TreeAnswer::Failed(left_behind()) } else { answer });
             if began.elapsed() > TREE_TIME_SLICE {
                 tokio::task::yield_now().await;

@@ -46,6 +46,14 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
         plan.limits.repair_burst = 0;
         return plan;
     }
+    if bug == Bug::FingerprintsTrusted {
+        // One difference in 256 has a matching fingerprint, so many writes must be left to anti-entropy.
+        let mut plan = Plan { replicas: 2, keys: 400, expiring: 0, reaping: Reaping::OFF, ..Plan::new(seed) };
+        (plan.mix.put, plan.limits.hint_bytes_max, plan.limits.stresses_repair) = (1_000, 1, false);
+        plan.faults = Faults::NONE;
+        plan.faults.set(Fault::Cut, 200);
+        return plan;
+    }
     if bug == Bug::EmptyingSkipsSiblings {
         return Plan { has_application: true, ..Plan::new(seed) };
     }

@@ -8,6 +8,7 @@ use dynamo::{
     ident::StoreKey,
     layout::{NodeIndex, View},
     maintenance::{Backpressure, Effect, Input, MaintenanceConfig},
+    merkle::Sketch,
     peer::{MoveAnswer, TreeAnswer, TreeRequest},
     record,
     replica::{ReplicaAction, ReplicaReply},
@@ -113,7 +114,9 @@ impl World {
             }
             RoundRequest::Peer { to, operation } => control::lock_out::skip_handoff(self.control(node), &operation)
                 .or_else(|| self.ask_peer(node, to, caller, Body::Ask { call: Some(caller), operation })),
-            RoundRequest::Tree { to, question } => self.ask_peer(node, to, caller, Body::AskTree { call, question }),
+            RoundRequest::Tree { to, question, sketch } => {
+                self.ask_peer(node, to, caller, Body::AskTree { call, question, sketch })
+            }
         }
     }
 
@@ -146,12 +149,13 @@ impl World {
         (from, incarnation): (Party, u64),
         call: CallId,
         question: &TreeRequest,
+        sketch: Sketch,
     ) {
         if self.is_behind(node, &question.view) {
-            let waiting = Waiting::Tree { from, incarnation, call, question: *question };
+            let waiting = Waiting::Tree { from, incarnation, call, question: *question, sketch };
             return self.catch_up(node, question.view, waiting);
         }
-        let answer = self.nodes[node].disk.answer_tree(question);
+        let answer = sketch.abridge(self.nodes[node].disk.answer_tree(question));
         self.send(node, from, incarnation, Body::AnswerTree { call, answer });
     }
 

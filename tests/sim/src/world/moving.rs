@@ -6,6 +6,7 @@ use dynamo::{
     coordinator::{CallId, Input, PeerCallResult},
     layout::View,
     maintenance,
+    merkle::Sketch,
     operation::{ErrorCode, Failure},
     peer::{MoveAnswer, MoveQuery, MoveRequest, PartitionStatus, TreeRequest},
     replica::{MoveOperation, PartitionRow, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -27,7 +28,7 @@ pub(super) enum Waiting {
     /// A read by a peer.
     Peer { from: Party, incarnation: u64, call: Option<Caller>, operation: ReplicaRequest },
     /// A peer's Merkle tree query, for anti-entropy.
-    Tree { from: Party, incarnation: u64, call: CallId, question: TreeRequest },
+    Tree { from: Party, incarnation: u64, call: CallId, question: TreeRequest, sketch: Sketch },
     /// A peer's request about a partition transfer.
     Move { from: Party, incarnation: u64, call: CallId },
 }
@@ -65,8 +66,8 @@ impl World {
                     self.answer(node, (from, incarnation, call), PeerCallResult::Answered(result));
                 }
             }
-            Waiting::Tree { from, incarnation, call, question } => {
-                let answer = self.nodes[node].disk.answer_tree(&question);
+            Waiting::Tree { from, incarnation, call, question, sketch } => {
+                let answer = sketch.abridge(self.nodes[node].disk.answer_tree(&question));
                 self.send(node, from, incarnation, Body::AnswerTree { call, answer });
             }
             Waiting::Move { from, incarnation, call } => {

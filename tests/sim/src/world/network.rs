@@ -230,7 +230,9 @@ impl World {
                 self.answer(to, (from, incarnation, call), result);
             }
             Body::Ask { call: None, .. } => {}
-            Body::AskTree { call, question } if is_up => self.serve_tree(to, (from, incarnation), call, &question),
+            Body::AskTree { call, question, sketch } if is_up => {
+                self.serve_tree(to, (from, incarnation), call, &question, sketch);
+            }
             Body::AskTree { call, .. } => {
                 self.answer(to, (from, incarnation, Caller::Maintenance(call)), PeerCallResult::NotSent);
             }

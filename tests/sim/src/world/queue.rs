@@ -7,6 +7,7 @@ use dynamo::{
     coordinator::{CallId, ForwardFailed, PeerCallResult, RequestId},
     group::{OwnerList, Query},
     layout::Layout,
+    merkle::Sketch,
     operation::Reply,
     peer::{MoveAnswer, MoveRequest, TreeAnswer, TreeRequest},
     reap::Mark,
@@ -139,7 +140,7 @@ pub(super) enum Body {
     /// Its result.
     Answer { call: Caller, result: PeerCallResult },
     /// A query to another node's hash trees.
-    AskTree { call: CallId, question: TreeRequest },
+    AskTree { call: CallId, question: TreeRequest, sketch: Sketch },
     /// Its answer.
     AnswerTree { call: CallId, answer: TreeAnswer },
     /// A request of a node's maintenance about a partition that moves.
