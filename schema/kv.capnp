@@ -438,6 +438,10 @@ struct ScanRequest @0xec2f98a6d4b7e051 {
   withGroups @7 :Bool;
   # Include the items of groups. Without it, a scan of one bucket omits them, and a scan of all buckets fails with
   # `unsupported` when it meets one.
+  withDigests @8 :Bool;
+  # Also return the digest of each record. Nodes before 0.5.0 ignore this and the next field.
+  withValues @9 :Bool;
+  # With the digests, also return what gets find on this replica, for about 1 KiB of values times `limit`.
 }
 
 struct ScanKey @0x9dba41c7e5f20836 {
@@ -447,6 +451,11 @@ struct ScanKey @0x9dba41c7e5f20836 {
   # Live versions on this replica; 0 if there are only tombstones.
   valueBytes @3 :UInt64;
   # The size of all live values.
+  digestLow @4 :UInt64;
+  digestHigh @5 :UInt64;
+  # As in `ListItem`.
+  hasResult @6 :Bool;
+  # The next of the page's `results` belongs to this key.
 }
 
 struct ScanReply @0x8c06f3e9b1d75a42 {
@@ -458,6 +467,8 @@ struct ScanReply @0x8c06f3e9b1d75a42 {
   # Empty at the end of the partition. A page may have a cursor but no keys.
   unreadable @4 :UInt32;
   # Keys that are missing from `keys` because this node can't verify their records. Ask another owner for this page.
+  results @5 :List(Result);
+  # Without receipts. Get the other keys, and those whose result is an error.
 }
 
 # ---- listing a group

@@ -97,17 +97,19 @@ pub fn check_cursor(
 }
 
 /// A page of a scan, from a chunk of the store that ends at `next`. Unreadable records count for every bucket.
+/// `records` must be verified. `describe` may add to each listed key.
 pub fn scan_page(
     scan: &Scan,
     records: &[(StoreKey, Bytes)],
     unreadable: &[StoreKey],
     next: Option<StoreKey>,
     now: u64,
+    mut describe: impl FnMut(&mut ScanKey, StoreKey, &Bytes),
 ) -> Result<ScanPage, Failure> {
     let mut page = ScanPage::default();
     let mut last = StoreKey([0; 32]);
     for (key, record) in records {
-        let Ok(summary) = record::summary(key, record) else { continue };
+        let Ok(summary) = record::summary_of_verified(record) else { continue };
         let live = summary.live_at(now);
         let name = if scan.with_groups { bucket_of(summary.bucket) } else { summary.bucket };
         let is_wanted = scan.bucket.as_ref().is_none_or(|bucket| bucket.as_bytes() == name)
@@ -121,16 +123,19 @@ pub fn scan_page(
         }
         if page.keys.len() >= scan.limit as usize {
             page.unreadable = unreadable.iter().filter(|key| **key <= last).count() as u32;
+            page.cursor = Bytes::copy_from_slice(&last.0);
             return Ok(page);
         }
         last = *key;
-        page.keys.push(ScanKey {
+        let mut listed = ScanKey {
             bucket: record.slice_ref(summary.bucket),
             key: record.slice_ref(summary.key),
             siblings: u16::try_from(live).unwrap_or(u16::MAX),
             value_bytes: summary.value_bytes,
-        });
-        page.cursor = Bytes::copy_from_slice(&key.0);
+            ..ScanKey::default()
+        };
+        describe(&mut listed, *key, record);
+        page.keys.push(listed);
     }
     page.unreadable = unreadable.len() as u32;
     page.cursor = next.map_or_else(Bytes::new, |next| Bytes::copy_from_slice(&next.0));

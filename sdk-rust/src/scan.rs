@@ -5,6 +5,8 @@
 //! one owner lacks are found and deleted ones are left out. When an owner fails, or has records that fail their
 //! checksums, another continues where it stopped ([`listing`]). Several partitions are listed at a time ([`window`]).
 //!
+//! An export also asks the owners for digests, and one of them for values. It reads only the keys on which they disagree.
+//!
 //! The nodes apply a prefix filter, so only matching keys are sent, but they still read through the whole bucket.
 //!
 //! During a rebalance, a partition's new owner may report that it is still receiving the data, and a former owner that
@@ -30,6 +32,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    group::Detail,
     ident::{KEY_BYTES_MAX, KeyName, NameError, NodeId, StoreKey, is_bucket_name},
     layout::Level,
     operation::Consistency,
@@ -62,6 +65,7 @@ pub struct Scan {
     bucket: Bucket,
     all_buckets: bool,
     values: bool,
+    is_export: bool,
     deleted: bool,
     with_groups: bool,
     prefix: Bytes,
@@ -124,6 +128,7 @@ impl Scan {
             bucket,
             all_buckets: false,
             values: false,
+            is_export: false,
             deleted: false,
             with_groups: false,
             prefix: Bytes::new(),
@@ -140,6 +145,14 @@ impl Scan {
     pub fn values(mut self) -> Self {
         self.values = true;
         self
+    }
+
+    /// Like [`Scan::values`], but cheaper: most values arrive with the key lists. They may then be as old as the scan,
+    /// have no receipt, and don't count as reads of a cache. For the `quorate` command.
+    #[doc(hidden)]
+    pub fn export(mut self) -> Self {
+        self.is_export = true;
+        self.values()
     }
 
     /// Returns only keys that have no live value (tombstones and expired values), as reported by the owners. Intended
@@ -248,6 +261,7 @@ impl Scan {
         Ok(Plan {
             reading: ListingReader::new(self.bucket.clone(), only, self.values, self.consistency)?,
             consistency: self.consistency,
+            is_export: self.is_export,
             deleted: self.deleted,
             with_groups: self.with_groups,
             prefix: self.prefix.clone(),
@@ -306,6 +320,7 @@ impl Stream for Scan {
 struct Plan {
     reading: ListingReader,
     consistency: Consistency,
+    is_export: bool,
     deleted: bool,
     with_groups: bool,
     prefix: Bytes,
@@ -381,16 +396,18 @@ impl Plan {
         }
     }
 
+    /// Only the first of a partition's lists gets values.
     fn ask(
         &self,
         node: NodeId,
         partition: u32,
-        cursor: Bytes,
-        limit: u32,
+        (cursor, limit): (Bytes, u32),
+        is_first: bool,
         with_dead: bool,
         is_optional: bool,
     ) -> BoxFuture<'static, Result<ScanPage, ScanPageError>> {
         let ListingReader { bucket, only, layout, .. } = &self.reading;
+        let with_digests = self.is_export && self.reading.detail() == Detail::Values;
         let question = Question {
             bucket: only.clone(),
             partition,
@@ -399,6 +416,8 @@ impl Plan {
             with_tombstones: self.deleted || with_dead,
             prefix: self.prefix.clone(),
             with_groups: self.with_groups,
+            with_digests,
+            with_values: with_digests && is_first,
         };
         let parts = if is_optional { OPTIONAL_PAGE_PARTS } else { 1 };
         let (budget, epoch) = (bucket.defaults().timeout / parts, layout.epoch);

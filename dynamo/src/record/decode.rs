@@ -77,7 +77,8 @@ pub fn summary<'r>(store_key: &StoreKey, bytes: &'r [u8]) -> Result<Summary<'r>,
     summary_of_verified(bytes)
 }
 
-pub(crate) fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
+/// Like [`summary`], for a record that has passed [`verify`].
+pub fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
     let (digest, parts) = (super::digest(bytes), Parts::of(bytes).ok_or(RecordError::Malformed)?);
     let (mut live, mut value_bytes, mut expires, mut rest) = (0, 0, 0, parts.versions);
     let mut is_for_ever = false;

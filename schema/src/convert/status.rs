@@ -4,12 +4,13 @@ use bytes::Bytes;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::NodeIndex,
-    operation::Failure,
+    operation::{Failure, Reply},
 };
 use serde::{Serialize, Serializer};
 
 use super::{
-    bounded_data, check_limit, decode_optional_failure, encode_failure, invalid, list_length, malformed,
+    bounded_data, check_limit, decode_optional_failure, decode_replies, encode_failure, encode_replies, invalid,
+    list_length, malformed,
     mapping::{Mapped, Source, Target, map_fields, map_values},
     strict_text, too_large,
 };
@@ -40,10 +41,13 @@ pub struct Scan {
     pub prefix: Bytes,
     /// Whether to include the items of groups (keys stored together in sorted order, like a Cassandra partition).
     pub with_groups: bool,
+    pub with_digests: bool,
+    /// Whether keys with a digest also come with the result of a get, as far as they fit.
+    pub with_values: bool,
 }
 
 /// A key that a node stores.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanKey {
     pub bucket: Bytes,
     pub key: Bytes,
@@ -51,6 +55,10 @@ pub struct ScanKey {
     pub siblings: u16,
     /// The size of all live values.
     pub value_bytes: u64,
+    /// See [`dynamo::group::Item::digest`].
+    pub digest: u128,
+    /// The result of a get on this replica, without a receipt.
+    pub result: Option<Box<Reply>>,
 }
 
 /// A page of a scan.
@@ -197,6 +205,8 @@ pub fn encode_scan(mut wire: wire::scan_request::Builder<'_>, scan: &Scan) {
     wire.set_with_tombstones(scan.with_tombstones);
     wire.set_prefix(&scan.prefix);
     wire.set_with_groups(scan.with_groups);
+    wire.set_with_digests(scan.with_digests);
+    wire.set_with_values(scan.with_values);
 }
 
 /// Whether the partition exists is not checked here, because that needs the layout.
@@ -218,6 +228,8 @@ pub fn decode_scan(wire: wire::scan_request::Reader<'_>) -> Result<Scan, Failure
         with_tombstones: wire.get_with_tombstones(),
         prefix: bounded_data("prefix", wire.get_prefix(), KEY_BYTES_MAX)?,
         with_groups: wire.get_with_groups(),
+        with_digests: wire.get_with_digests(),
+        with_values: wire.get_with_values(),
     })
 }
 
@@ -229,6 +241,8 @@ pub fn encode_scan_page(mut wire: wire::scan_reply::Builder<'_>, page: &Result<S
     };
     wire.set_cursor(&page.cursor);
     wire.set_unreadable(page.unreadable);
+    let results = page.keys.iter().filter_map(|key| key.result.as_deref());
+    encode_replies(wire.reborrow().init_results(list_length(results.clone().count())), results);
     let mut keys = wire.init_keys(list_length(page.keys.len()));
     for (at, key) in (0..).zip(&page.keys) {
         let mut entry = keys.reborrow().get(at);
@@ -236,6 +250,9 @@ pub fn encode_scan_page(mut wire: wire::scan_reply::Builder<'_>, page: &Result<S
         entry.set_key(&key.key);
         entry.set_siblings(key.siblings);
         entry.set_value_bytes(key.value_bytes);
+        entry.set_digest_low(key.digest as u64);
+        entry.set_digest_high((key.digest >> 64) as u64);
+        entry.set_has_result(key.result.is_some());
     }
 }
 
@@ -243,13 +260,21 @@ pub fn decode_scan_page(wire: wire::scan_reply::Reader<'_>) -> Result<ScanPage, 
     decode_optional_failure(wire.has_error(), wire.get_error())?;
     let keys = wire.get_keys().map_err(|error| malformed("keys", error))?;
     check_limit("keys", SCAN_LIMIT_MAX as usize, keys.len() as usize, "keys")?;
+    let results = wire.get_results().map_err(|error| malformed("results", error))?;
+    check_limit("results", keys.len() as usize, results.len() as usize, "results")?;
+    let (mut results, mut bucket) = (decode_replies(results, results.len() as usize)?.into_iter(), Bytes::new());
     let key = |key: wire::scan_key::Reader<'_>| {
-        let bucket = strict_text("keys.bucket", key.get_bucket())?;
+        // Most keys can share the name of the last.
+        if !key.get_bucket().is_ok_and(|name| name.as_bytes() == bucket) {
+            bucket = strict_text("keys.bucket", key.get_bucket())?.into();
+        }
         Ok(ScanKey {
-            bucket: Bytes::from(bucket),
+            bucket: bucket.clone(),
             key: bounded_data("keys.key", key.get_key(), KEY_BYTES_MAX)?,
             siblings: key.get_siblings(),
             value_bytes: key.get_value_bytes(),
+            digest: u128::from(key.get_digest_high()) << 64 | u128::from(key.get_digest_low()),
+            result: key.get_has_result().then(|| results.next()).flatten().map(Box::new),
         })
     };
     Ok(ScanPage {

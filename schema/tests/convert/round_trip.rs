@@ -354,11 +354,18 @@ proptest! {
         unreadable in any::<u32>(),
     ) {
         let mut message = message();
-        let scan = Scan { bucket, partition, cursor: cursor.clone(), limit, with_tombstones, prefix, with_groups };
+        let (with_digests, with_values) = (limit % 2 == 0, limit % 3 == 0);
+        let scan = Scan {
+            bucket, partition, cursor: cursor.clone(), limit, with_tombstones, prefix, with_groups, with_digests, with_values,
+        };
         let mut wire: kv_capnp::scan_request::Builder<'_> = message.init_root();
         convert::encode_scan(wire.reborrow(), &scan);
         prop_assert_eq!(convert::decode_scan(wire.into_reader()), Ok(scan));
-        let key = |(bucket, key, (siblings, value_bytes))| ScanKey { bucket: Bytes::from(bucket), key, siblings, value_bytes };
+        let key = |(bucket, key, (siblings, value_bytes)): (String, Bytes, (u16, u64))| {
+            let reply = Reply { outcome: Outcome::NotFound { context: key.clone() }, receipt: Default::default() };
+            let (digest, result) = (u128::from(value_bytes) << 32, (siblings % 2 == 0).then(|| Box::new(reply)));
+            ScanKey { bucket: Bytes::from(bucket), key, siblings, value_bytes, digest, result }
+        };
         let page = Ok(ScanPage { keys: keys.into_iter().map(key).collect(), cursor, unreadable });
         let mut wire: kv_capnp::scan_reply::Builder<'_> = message.init_root();
         convert::encode_scan_page(wire.reborrow(), &page);

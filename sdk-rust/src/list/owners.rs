@@ -17,7 +17,7 @@ use std::{
 use dynamo::{
     group::{Detail, Merge, Merged, OwnerList, Query, ranking::Standing},
     layout::{Member, MemberState},
-    operation::{Outcome, Receipt, value_hash},
+    operation::Receipt,
     range_read::{Cause, RangeRead, Required},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -29,7 +29,7 @@ use crate::{
         Driver,
         jobs::{ScanPageError, ScanPageErrorReason},
     },
-    scan::reading::ListingReader,
+    scan::reading::{ListingReader, is_usable},
 };
 
 /// After this long without a reply, one more owner is queried. The largest page takes a fraction of this.
@@ -163,13 +163,7 @@ async fn round<'r>(
 /// Drops the results that can't be used.
 fn checked(query: &Query, mut list: OwnerList) -> OwnerList {
     for item in &mut list.items {
-        item.result.take_if(|result| match &result.outcome {
-            Outcome::Found { siblings, .. } => {
-                query.detail == Detail::Values && siblings.iter().any(|it| value_hash(&it.value) != it.hash)
-            }
-            Outcome::NotFound { .. } => false,
-            Outcome::Stored { .. } | Outcome::Failed(_) => true,
-        });
+        item.result.take_if(|result| !is_usable(&result.outcome, query.detail == Detail::Values));
     }
     list
 }

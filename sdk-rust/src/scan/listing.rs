@@ -24,7 +24,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use schema::convert::{SCAN_LIMIT_MAX, ScanPage};
 use tokio::task::unconstrained;
 
-use super::{Interrupted, ListedKey, Plan};
+use super::{Interrupted, ListedKey, Plan, reading::is_usable};
 use crate::{
     Error,
     driver::jobs::{ScanPageError, ScanPageErrorReason},
@@ -53,10 +53,13 @@ pub(super) struct PartitionListing {
 
 type Reply = Result<ScanPage, ScanPageError>;
 
+/// See [`dynamo::group::Item::digest`].
+type Digest = u128;
+
 /// The keys that have been fetched from one owner but not yet returned.
 struct OwnerList {
     node: NodeId,
-    keys: VecDeque<ListedKey>,
+    keys: VecDeque<(ListedKey, Digest)>,
     /// The position up to which this list is complete. Any owner can continue from it.
     cursor: Bytes,
     finished: bool,
@@ -129,12 +132,21 @@ impl PartitionListing {
         self.lists.iter().all(|list| !list.needs_page() || first.is_some_and(|key| key.0[..] <= list.cursor[..]))
     }
 
-    /// The next key of a listing that is ready; `None` at its end.
+    /// The next key of a listing that is ready; `None` at its end. It has a result only if a quorum has the same record.
     pub(super) fn pop(&mut self) -> Option<ListedKey> {
         let first = self.lists.iter().filter_map(OwnerList::next_key).min()?;
         self.after = Some(first);
         let holders = self.lists.iter_mut().filter(|list| list.next_key() == Some(first));
-        holders.filter_map(|list| list.keys.pop_front()).reduce(|a, b| if a.siblings >= b.siblings { a } else { b })
+        let mut copies = holders.filter_map(|list| list.keys.pop_front());
+        let ((mut key, digest), mut equal) = (copies.next()?, 1);
+        for (other, other_digest) in copies {
+            equal += usize::from(other_digest == digest);
+            if other.siblings > key.siblings {
+                key = other;
+            }
+        }
+        key.result.take_if(|_| digest == 0 || equal < self.lists.len().max(self.owners.needed()));
+        Some(key)
     }
 
     /// Requests a page of up to `limit` keys for each list that needs one, without waiting.
@@ -146,10 +158,16 @@ impl PartitionListing {
             // All lists start again, so that no owner counts twice for the same keys.
             *self = Self::open(plan, self.number, self.after, mem::take(&mut self.avoided));
         }
-        for list in &mut self.lists {
+        for (at, list) in self.lists.iter_mut().enumerate() {
             if list.needs_page() && list.request.is_none() && !self.avoided.contains(&list.node) {
-                let mut request =
-                    plan.ask(list.node, self.number, list.cursor.clone(), limit, self.with_dead, self.asks_all);
+                let mut request = plan.ask(
+                    list.node,
+                    self.number,
+                    (list.cursor.clone(), limit),
+                    at == 0,
+                    self.with_dead,
+                    self.asks_all,
+                );
                 // The first poll hands it to the I/O thread.
                 list.request = Some(poll_once(&mut request).map_or(request, |reply| ready(reply).boxed()));
             }
@@ -217,7 +235,7 @@ impl PartitionListing {
             while let Some(node) = current.take().or_else(|| self.owners.next_needed()) {
                 list.node = node;
                 let request = list.request.take().unwrap_or_else(|| {
-                    plan.ask(node, self.number, list.cursor.clone(), limit, self.with_dead, self.asks_all)
+                    plan.ask(node, self.number, (list.cursor.clone(), limit), at == 0, self.with_dead, self.asks_all)
                 });
                 let reply = request.await;
                 plan.note_reply(node, &reply);
@@ -283,7 +301,7 @@ impl OwnerList {
     }
 
     fn next_key(&self) -> Option<StoreKey> {
-        self.keys.front().map(|key| key.address.store_key)
+        self.keys.front().map(|(key, _)| key.address.store_key)
     }
 
     fn take(&mut self, mut page: ScanPage, plan: &Plan) {
@@ -293,13 +311,16 @@ impl OwnerList {
         self.finished = page.cursor.is_empty() || is_past_segment;
         self.cursor = page.cursor;
         self.pages += 1;
-        let keys = page.keys.into_iter().map(|key| ListedKey {
-            result: None,
-            address: Address::new(key.bucket, key.key),
-            siblings: key.siblings,
-            value_bytes: key.value_bytes,
+        let keys = page.keys.into_iter().map(|key| {
+            let listed = ListedKey {
+                result: key.result.filter(|result| is_usable(&result.outcome, true)),
+                address: Address::new(key.bucket, key.key),
+                siblings: key.siblings,
+                value_bytes: key.value_bytes,
+            };
+            (listed, key.digest)
         });
-        self.keys.extend(keys.filter(|key| plan.segment.contains(&key.address.store_key.id())));
+        self.keys.extend(keys.filter(|(key, _)| plan.segment.contains(&key.address.store_key.id())));
     }
 }
 

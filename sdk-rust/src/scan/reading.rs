@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dynamo::{
     group::Detail,
     layout::{ConflictRule, Layout, Level},
-    operation::{Action, Address, Consistency, Operation, ReadQuorum, Reply, WriteQuorum},
+    operation::{Action, Address, Consistency, Operation, Outcome, ReadQuorum, Reply, WriteQuorum, value_hash},
     range_read::Required,
 };
 
@@ -151,6 +151,15 @@ impl ListingReader {
             }
         }
         scanned
+    }
+}
+
+/// Whether a result that an owner has listed can stand for a get.
+pub(crate) fn is_usable(outcome: &Outcome, has_values: bool) -> bool {
+    match outcome {
+        Outcome::Found { siblings, .. } => !has_values || siblings.iter().all(|it| value_hash(&it.value) == it.hash),
+        Outcome::NotFound { .. } => true,
+        Outcome::Stored { .. } | Outcome::Failed(_) => false,
     }
 }
 

@@ -3,7 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use dynamo::layout::ConflictRule;
+use dynamo::{
+    layout::ConflictRule,
+    operation::{Outcome, Reply, Sibling, value_hash},
+};
 use futures_util::{StreamExt, TryStreamExt};
 use quorate::{Client, Id, Level, Scan, Segment};
 use schema::convert::{ScanKey, ScanPage};
@@ -120,13 +123,52 @@ fn an_owner_that_takes_over_another_list_does_not_count_twice() {
 }
 
 #[test]
+fn an_export_takes_a_listed_value_only_if_a_quorum_has_the_same_record() {
+    let cluster = Cluster::start(3);
+    run(async {
+        let key = keys_in(0).next().unwrap();
+        let owners = cluster.owners(&key);
+        let db = client_with(&cluster, [key.clone()].into_iter()).await;
+        let stored = db.get(key.clone()).await.unwrap().unwrap().into_value().unwrap();
+        let hash = value_hash(b"listed");
+        for (digests, hash, expected) in [
+            ([Some(7), Some(7)], hash, &b"listed"[..]),
+            ([Some(7), Some(8)], hash, &stored),
+            ([Some(7), None], hash, &stored),
+            ([Some(0), Some(0)], hash, &stored),
+            ([Some(7), Some(7)], hash + 1, &stored),
+        ] {
+            let siblings = vec![Sibling { value: "listed".into(), value_bytes: 6, clock: 1, hash, expires: 0 }];
+            let outcome = Outcome::Found { siblings, context: Default::default() };
+            let result = Some(Box::new(Reply { outcome, receipt: Default::default() }));
+            let first = ScanKey {
+                bucket: "default".into(),
+                key: key.clone().into(),
+                siblings: 1,
+                result,
+                ..ScanKey::default()
+            };
+            for (owner, digest) in owners.iter().zip(digests) {
+                let keys = digest.map(|digest| ScanKey { digest, ..first.clone() }).into_iter().collect();
+                let page = ScanPage { keys, ..ScanPage::default() };
+                cluster.node(*owner).control.scan_pages.lock().unwrap().insert(Vec::new(), page);
+            }
+            let mut scan = db.scan().export().level(Level::Quorum).segment(Segment::new(0, 1 << BITS).unwrap());
+            let found = scan.next().await.unwrap().unwrap().found.unwrap();
+            assert_eq!(found.value().unwrap(), expected, "{digests:?}");
+        }
+    });
+}
+
+#[test]
 fn a_scan_at_level_one_reads_the_keys_of_lww_buckets_only() {
     let cluster = Cluster::start(1);
     let control = &cluster.node(0).control;
     control.layout.lock().unwrap().buckets.entry("lww".to_owned()).or_default().conflict_rule =
         ConflictRule::LastWriterWins;
     // The owner lists keys that a read does not find.
-    let key = |bucket: &'static str| ScanKey { bucket: bucket.into(), key: "k".into(), siblings: 1, value_bytes: 1 };
+    let key =
+        |bucket: &'static str| ScanKey { bucket: bucket.into(), key: "k".into(), siblings: 1, ..ScanKey::default() };
     let page = ScanPage { keys: vec![key("lww"), key("plain")], ..ScanPage::default() };
     control.scan_pages.lock().unwrap().insert(Vec::new(), page);
     run(async {

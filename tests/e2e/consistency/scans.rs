@@ -149,6 +149,31 @@ fn a_scan_needs_as_many_owners_as_its_level_says_on_empty_buckets_too() {
 }
 
 #[test]
+fn an_export_has_the_values_of_a_scan_and_gets_only_those_that_no_page_holds() {
+    local(async {
+        let cluster = Cluster::start(3);
+        let db = client(&cluster).await;
+        let bucket = db.bucket("default").level(Level::All);
+        bucket.put_many((0..100).map(|at| (key(at), key(at + 1)))).await.unwrap();
+        bucket.group("g").put("item", "v").await.unwrap();
+        bucket.put(key(1), "sibling").as_sibling().await.unwrap();
+        bucket.delete(key(2)).await.unwrap();
+        bucket.put(key(3), vec![7; 1 << 20]).await.unwrap();
+        let values = async |scan: quorate::Scan| -> Vec<_> {
+            let keys = scan.level(Level::Quorum).map_ok(|key| (key.key, key.found.unwrap()));
+            keys.try_collect().await.unwrap()
+        };
+        let (read, exported) = (values(db.scan_all().values()).await, values(db.scan_all().export()).await);
+        assert_eq!((read.len(), exported.len()), (100, 100));
+        for ((key, read), (exported_key, exported)) in read.iter().zip(&exported) {
+            assert_eq!((key, read.siblings()), (exported_key, exported.siblings()));
+        }
+        let got = exported.iter().filter(|(_, found)| !found.receipt().answered.is_empty());
+        assert_eq!(got.map(|(key, _)| &key[..]).collect::<Vec<_>>(), [key(3).as_bytes()]);
+    });
+}
+
+#[test]
 fn a_node_sends_only_keys_with_the_prefix_and_bounds_its_walk() {
     local(async {
         let cluster = Cluster::start(1);

@@ -134,6 +134,9 @@ const RECORDS_PER_BATCH: usize = 128;
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
+/// Formatting the progress costs more than writing a key.
+const SHOW_EVERY: Duration = Duration::from_millis(125);
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct DumpState {
     /// The store key of the last key that was written, in hexadecimal digits; empty before the first. Keys come in the
@@ -257,6 +260,7 @@ impl Dump {
             layout,
             last,
             saved: Instant::now(),
+            shown: Instant::now(),
             done: 0,
             progress: Progress::new("dumping", Unit::Partitions, Some(partitions.len() as u64), u64::from(first)),
         };
@@ -359,7 +363,7 @@ impl Dump {
     ) -> Result<Result<(), Error>, CommandError> {
         let scan = connection.scan(self.bucket.as_deref(), consistency).segment(dumper.segment);
         let first = dumper.segment.partitions(dumper.layout.partition_bits).start;
-        let mut keys = scan.values().with_groups().prefix(self.prefix.clone()).after(&dumper.cursor());
+        let mut keys = scan.export().with_groups().prefix(self.prefix.clone()).after(&dumper.cursor());
         while let Some(key) = keys.next().await {
             let key = match key {
                 Ok(key) => key,
@@ -368,7 +372,10 @@ impl Dump {
             let store_key = StoreKey::of(key.bucket.as_bytes(), &key.key);
             let partition = dumper.layout.partition(&store_key.id());
             dumper.write(store_key, key)?;
-            dumper.progress.show(u64::from(partition - first), dumper.done);
+            if dumper.shown.elapsed() >= SHOW_EVERY {
+                dumper.shown = Instant::now();
+                dumper.progress.show(u64::from(partition - first), dumper.done);
+            }
         }
         Ok(Ok(()))
     }
@@ -390,6 +397,7 @@ struct Dumper<'a> {
     layout: Arc<Layout>,
     last: Option<StoreKey>,
     saved: Instant,
+    shown: Instant,
     /// Keys that this run wrote.
     done: u64,
     progress: Progress,

@@ -8,7 +8,7 @@ use dynamo::{
     command::Command,
     feed::log::{ALL_BUCKETS, Page, Request},
     group::{Detail, OwnerList, Query},
-    operation::{Action, ErrorCode, Failure, Operation, Reply},
+    operation::{Action, Address, ErrorCode, Failure, Operation, Reply},
 };
 use schema::{
     common_capnp::request_header,
@@ -144,7 +144,11 @@ impl Kv {
     async fn scan_page(&self, arrival: &Arrival<'_>, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
         let target = Target::Keys { bucket: scan.bucket.as_deref(), prefix: &scan.prefix };
         let read = RangeRead::new(Kind::Scan, target, arrival.at);
-        self.intake.read_range(&read, listing::scan_page(arrival.driver, epoch, scan), |page| page.keys.len()).await
+        let serve = listing::scan_page(arrival.driver, epoch, scan);
+        let (mut page, addresses) = self.intake.read_range(&read, serve, |(page, _)| page.keys.len()).await?;
+        let places = page.keys.iter_mut().map(|key| &mut key.result).filter(|result| result.is_some());
+        self.admit_results(places.collect(), addresses, false).await;
+        Ok(page)
     }
 
     async fn owner_list(
@@ -162,10 +166,22 @@ impl Kv {
         };
         let ((mut list, addresses), _admitted) =
             self.intake.read_range(&read, serve, |((list, _), _)| list.items.len()).await?;
-        let mut results: Vec<Reply> = list.items.iter_mut().map_while(|item| Some(*item.result.take()?)).collect();
-        // Limits count the results as gets. If one refuses them, the client sends those, and retries as usual.
+        let places = list.items.iter_mut().map(|item| &mut item.result).take_while(|result| result.is_some());
+        self.admit_results(places.collect(), addresses, query.detail != Detail::Values).await;
+        Ok(list)
+    }
+
+    /// Limits count the results that a page includes as gets. If one refuses them, they are removed. The client then sends
+    /// those gets, and retries as usual.
+    async fn admit_results(
+        &self,
+        mut places: Vec<&mut Option<Box<Reply>>>,
+        addresses: Vec<Address>,
+        without_values: bool,
+    ) {
+        let mut results: Vec<Reply> = places.iter_mut().filter_map(|place| Some(*place.take()?)).collect();
         let get = |address| {
-            let action = Action::Get { without_values: query.detail != Detail::Values };
+            let action = Action::Get { without_values };
             Ok(Operation { address, consistency: Default::default(), action }.into())
         };
         let mut gets: Vec<_> = addresses.into_iter().take(results.len()).map(get).collect();
@@ -175,9 +191,8 @@ impl Kv {
         {
             self.intake.driver.node.backlog.make_room(&self.connection, &mut results).await;
             self.intake.note_read(&buckets.unwrap_or_default(), &results);
-            list.items.iter_mut().zip(results).for_each(|(item, result)| item.result = Some(Box::new(result)));
+            places.into_iter().zip(results).for_each(|(place, result)| *place = Some(Box::new(result)));
         }
-        Ok(list)
     }
 }
 

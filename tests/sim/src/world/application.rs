@@ -77,7 +77,8 @@ impl World {
         let next = chunk.get(CHUNK_RECORDS - 1).map(|(key, _)| *key);
         let unreadable: Vec<_> =
             chunk.extract_if(.., |(key, it)| record::verify(key, it).is_err()).map(|it| it.0).collect();
-        listing::scan_page(scan, &chunk, &unreadable, next, hlc::clock_of(self.nodes[node].wall_ms(self.now_us)))
+        let now = hlc::clock_of(self.nodes[node].wall_ms(self.now_us));
+        listing::scan_page(scan, &chunk, &unreadable, next, now, |_, _, _| {})
     }
 
     fn select_deletes(

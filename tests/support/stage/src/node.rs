@@ -295,6 +295,7 @@ impl kv::Server for Service {
                 key: address.key,
                 siblings: values.len() as u16,
                 value_bytes: values.iter().map(|value| value.len() as u64).sum(),
+                ..ScanKey::default()
             });
             Ok(ScanPage { keys: keys.collect(), unreadable: 0, cursor })
         };
