@@ -1,6 +1,6 @@
 //! Updates a shard's index entries in the same commit as the records that they refer to.
 
-use std::{ops::ControlFlow, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use dynamo::{
     ident::{GROUP_BITS, is_items_name},
@@ -82,7 +82,7 @@ fn update_entry(
     }
     let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);
     let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };
-    if !edit.committed.walk_verified(TREES, &key, true, is_sound, |_, _| ControlFlow::Break(()))? {
+    if !edit.committed.has_sound_neighbours(TREES, &key, is_sound)? {
         return Ok(false);
     }
     match value.filter(|_| after.is_some()) {

@@ -217,6 +217,22 @@ impl<'t, T: Journalled> View<'t, T> {
         Ok(is_intact)
     }
 
+    /// Whether [`Self::walk_verified`] could begin at a key. It skips the costly search for the next change.
+    pub(crate) fn has_sound_neighbours(
+        &self,
+        table: &'static str,
+        key: &[u8],
+        is_sound: impl Fn(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, ReadError> {
+        for cursor in self.pages.seek(table, key)?.neighbours()?.iter().flatten() {
+            let key = cursor.key()?.unwrap_or_default();
+            if !is_sound(key, &cursor.value()?) && self.layers.get(table, key).is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// The first entry from a key on.
     pub(crate) fn first_from(&self, table: &'static str, from: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>, ReadError> {
         let mut found = None;
