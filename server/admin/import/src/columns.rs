@@ -142,9 +142,14 @@ impl Columns {
     /// A whole row as JSON.
     fn object(&self, fields: &[&str]) -> String {
         let cells = self.names.iter().zip(fields).filter(|(name, _)| !name.is_empty());
-        let members: Vec<_> =
-            cells.map(|(name, text)| format!("{}:{}", json::quote(name), json::quote(text))).collect();
-        format!("{{{}}}", members.join(","))
+        let bytes: usize = cells.clone().map(|(name, text)| name.len() + text.len() + r#""":"","#.len()).sum();
+        let mut object = String::with_capacity(bytes + 1);
+        object.push('{');
+        for (name, text) in cells {
+            json::push_name(&mut object, name);
+            json::push_quoted(&mut object, text);
+        }
+        object + "}"
     }
 }
 

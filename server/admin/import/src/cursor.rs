@@ -42,10 +42,16 @@ impl<R: BufRead> Cursor<R> {
 
     /// Consumes bytes that `input` has buffered.
     pub(crate) fn consume(&mut self, length: usize) -> io::Result<()> {
-        for &byte in &self.input.fill_buf()?[..length] {
-            self.place.line += u64::from(self.previous == b'\n' || self.previous == b'\r' && byte != b'\n');
-            self.previous = byte;
-            self.taken.push(byte);
+        let bytes = &self.input.fill_buf()?[..length];
+        self.taken.extend_from_slice(bytes);
+        if let Some((&last, inner)) = bytes.split_last() {
+            // Most fields have no line break before their last byte.
+            let has_break = inner.contains(&b'\n') || inner.contains(&b'\r');
+            for &byte in if has_break { bytes } else { &bytes[..1] } {
+                self.place.line += u64::from(self.previous == b'\n' || self.previous == b'\r' && byte != b'\n');
+                self.previous = byte;
+            }
+            self.previous = last;
         }
         self.input.consume(length);
         self.place.end_offset += length as u64;

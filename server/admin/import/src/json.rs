@@ -35,9 +35,9 @@ pub(crate) fn members(text: &[u8]) -> Result<Members<'_>, serde_json::Error> {
 /// An object whose fields keep their order.
 pub(crate) struct Object<'a, V>(pub(crate) Vec<(Cow<'a, str>, V)>);
 
-/// A field name, borrowed from the input unless it has escapes.
+/// A string, borrowed from the input unless it has escapes.
 #[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'de: 'a, 'a, V: Deserialize<'de>> Deserialize<'de> for Object<'a, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -53,7 +53,7 @@ impl<'de: 'a, 'a, V: Deserialize<'de>> Visitor<'de> for Object<'a, V> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some((Name(name), value)) = map.next_entry()? {
+        while let Some((Text(name), value)) = map.next_entry()? {
             self.0.push((name, value));
         }
         Ok(self)
@@ -77,15 +77,37 @@ pub(crate) fn text(raw: &RawValue) -> Result<String, String> {
 /// JSON text without the white space between its parts, and with as few escapes as possible.
 pub(crate) fn compact(json: &str) -> Result<String, String> {
     let mut out = String::with_capacity(json.len());
+    push_compact(&mut out, json).map(|()| out)
+}
+
+pub(crate) fn push_compact(out: &mut String, json: &str) -> Result<(), String> {
     let mut rest = json;
     while let Some(at) = rest.find('"') {
         out.extend(rest[..at].split_ascii_whitespace());
-        let (string, after): (String, _) = split_first(&rest.as_bytes()[at..]).ok_or("malformed string")?;
-        out.push_str(&quote(&string));
+        let (Text(string), after) = split_first(&rest.as_bytes()[at..]).ok_or("malformed string")?;
+        push_quoted(out, &string);
         rest = &rest[rest.len() - after.len()..];
     }
     out.extend(rest.split_ascii_whitespace());
-    Ok(out)
+    Ok(())
+}
+
+/// Appends the name of a field to an unfinished object.
+pub(crate) fn push_name(object: &mut String, name: &str) {
+    if object.len() > 1 {
+        object.push(',');
+    }
+    push_quoted(object, name);
+    object.push(':');
+}
+
+pub(crate) fn push_quoted(out: &mut String, text: &str) {
+    if text.bytes().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
+        return out.push_str(&quote(text));
+    }
+    out.push('"');
+    out.push_str(text);
+    out.push('"');
 }
 
 pub(crate) fn quote(text: &str) -> String {
@@ -151,7 +173,16 @@ fn split_first<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Option<(T, &'a [u8])> 
 
 #[cfg(test)]
 mod tests {
-    use super::{Outline, compact, members};
+    use super::{Outline, compact, members, push_quoted, quote};
+
+    #[test]
+    fn every_character_is_quoted_as_the_library_does_it() {
+        for text in ('\0'..='\u{2030}').map(|letter| format!("a{letter}")) {
+            let mut quoted = String::new();
+            push_quoted(&mut quoted, &text);
+            assert_eq!(quoted, quote(&text));
+        }
+    }
 
     #[test]
     fn numbers_and_order_stay_and_white_space_goes() {

@@ -24,8 +24,8 @@ use base64::{
 use bytes::Bytes;
 use dynamo::{
     crdt::Kind,
-    ident::{BUCKET_BYTES_MAX, BUCKET_DEFAULT, KEY_BYTES_MAX, is_bucket_name},
-    operation::Address,
+    ident::{BUCKET_BYTES_MAX, BUCKET_DEFAULT, KEY_BYTES_MAX, check_names, is_bucket_name, item_key, items_name},
+    operation::{Address, value_hash},
 };
 use serde::{Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
@@ -126,7 +126,8 @@ impl Record {
     pub(crate) fn in_group(self, group: Option<Bytes>) -> Result<Self, String> {
         let record = Self { group, ..self };
         if record.group.is_some() {
-            record.address().check().map_err(|error| error.to_string())?;
+            let (bucket, key) = record.stored_names();
+            check_names(bucket.as_bytes(), &key).map_err(|error| error.to_string())?;
         }
         Ok(record)
     }
@@ -134,6 +135,22 @@ impl Record {
     /// Where the record is stored.
     pub fn address(&self) -> Address {
         Address::named(self.bucket.as_deref().unwrap_or(BUCKET_DEFAULT), self.group.as_deref(), self.key.clone())
+    }
+
+    /// The bucket and the key of its [address](Self::address), without the cost of hashing them.
+    pub fn stored_names(&self) -> (Cow<'_, str>, Bytes) {
+        let bucket = self.bucket.as_deref().unwrap_or(BUCKET_DEFAULT);
+        match &self.group {
+            Some(group) => (items_name(bucket).into(), item_key(group, &self.key)),
+            None => (bucket.into(), self.key.clone()),
+        }
+    }
+
+    /// A fast hash that is equal for records with the same address.
+    pub fn name_hash(&self) -> u128 {
+        let bucket = value_hash(self.bucket.as_deref().unwrap_or(BUCKET_DEFAULT).as_bytes());
+        let hashes = [bucket, self.group.as_deref().map_or(0, value_hash), value_hash(&self.key)];
+        value_hash(hashes.map(u128::to_le_bytes).as_flattened())
     }
 
     /// Reads an object with the fields of a record.
@@ -216,11 +233,15 @@ impl Record {
         let value = match &options.value_field {
             Some(value) => json::text(field(value)?)?,
             None => {
-                let all: Result<Vec<String>, String> = members
-                    .iter()
-                    .map(|(name, raw)| Ok(format!("{}:{}", json::quote(name), json::compact(raw.get())?)))
-                    .collect();
-                format!("{{{}}}", all?.join(","))
+                let bytes: usize =
+                    members.iter().map(|(name, raw)| name.len() + raw.get().len() + r#""":,"#.len()).sum();
+                let mut object = String::with_capacity(bytes + 1);
+                object.push('{');
+                for (name, raw) in members {
+                    json::push_name(&mut object, name);
+                    json::push_compact(&mut object, raw.get())?;
+                }
+                object + "}"
             }
         };
         let (mut bucket, mut expires_unix_ms) = (None, None);

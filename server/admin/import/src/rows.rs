@@ -87,6 +87,9 @@ impl<R: BufRead> Rows<R> {
 
 /// Compares the text of a field with what was read from it.
 fn flaw(raw: &[u8], field: &[u8]) -> Option<Flaw> {
+    if !raw.contains(&b'"') {
+        return None;
+    }
     let quotes = field.iter().filter(|byte| **byte == b'"').count();
     let escaped_quotes = || raw.windows(2).filter(|pair| pair == b"\\\"").count();
     if !raw.starts_with(b"\"") {

@@ -167,7 +167,9 @@ impl<R: BufRead> Table<R> {
     fn line(&mut self, row: &Row) -> Result<Line, Refusal> {
         let refused = |what: &str, next| Err(Refusal::with(format!("line {}: {what}", row.first_line), next));
         let bytes = row.fields.iter().flatten();
-        if 3 * bytes.clone().filter(|byte| **byte == 0).count() >= bytes.count().max(4) {
+        let has_byte = |byte| self.rows.cursor.taken.contains(&byte);
+        let has_backslash = has_byte(b'\\');
+        if has_byte(0) && 3 * bytes.clone().filter(|byte| **byte == 0).count() >= bytes.count().max(4) {
             return refused("the text continues in UTF-16, as PowerShell's `>>` writes it", "convert one part");
         }
         let mut cells = match row.flaw {
@@ -204,7 +206,7 @@ impl<R: BufRead> Table<R> {
             true => cell.contains("\\\\"),
             false => cell.as_bytes().windows(2).any(is_escape),
         };
-        if cells.iter().any(may_be_escaped) {
+        if has_backslash && cells.iter().any(may_be_escaped) {
             self.origin.note = Some(BACKSLASH_NOTE.into());
         }
         Ok(self.header.columns.record(&cells).map_or_else(Line::Bad, Line::Record))

@@ -2,6 +2,7 @@
 //! retries, and the command line that resumes an interrupted run.
 
 use std::{
+    cell::LazyCell,
     env, io,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -79,10 +80,10 @@ pub(super) fn value(bytes: Bytes, expires: u64) -> Value {
 
 /// The values of a record that have not expired, each with its remaining time to live.
 pub(super) fn unexpired_values(record: &Record) -> Vec<(&Value, Option<Duration>)> {
-    let now = hlc::wall_ms_of(clock_now());
+    let now = LazyCell::new(|| hlc::wall_ms_of(clock_now()));
     let rest = |value: &Value| match value.expires_unix_ms {
         Some(expires) => {
-            expires.checked_sub(now).filter(|rest| *rest > 0).map(|rest| Some(Duration::from_millis(rest)))
+            expires.checked_sub(*now).filter(|rest| *rest > 0).map(|rest| Some(Duration::from_millis(rest)))
         }
         None => Some(None),
     };

@@ -48,18 +48,17 @@ impl Collisions {
     /// Checks a record for a repeated key. A record from another store's export is refused if a different record had
     /// the same key. Otherwise the last record wins.
     pub(super) fn check(&mut self, record: Record, origin: &Origin) -> Line {
-        let address = record.address();
-        let hash = value_hash(&[&address.bucket[..], b"\0", &address.key[..]].concat());
+        let (hash, name) = (record.name_hash(), || key_cell(record.address().name()));
         let digest =
             origin.digest.unwrap_or_else(|| if origin.is_own_format { REPLACEABLE } else { digest_of(&record) });
         self.has_rows |= digest != REPLACEABLE;
         match self.seen.get(&hash).copied() {
             Some(earlier) if origin.digest.is_some() && is_dropped(earlier, digest) => {
-                return Line::Bad(format!("another record has the same key {}; {ADVICE}", key_cell(address.name())));
+                return Line::Bad(format!("another record has the same key {}; {ADVICE}", name()));
             }
             Some(earlier) => {
                 self.count_repeat(earlier, digest);
-                self.example.get_or_insert_with(|| format!(", such as {}", key_cell(address.name())));
+                self.example.get_or_insert_with(|| format!(", such as {}", name()));
             }
             None if self.seen.len() < KEYS_IN_MEMORY => _ = self.seen.insert(hash, digest),
             None if self.failure.is_none() => self.failure = self.spill(hash, digest).err(),

@@ -469,8 +469,8 @@ impl Writer<'_> {
             let reason = "--as-sibling would add this content to the stored one; use a dump made without --readable";
             return Err(NotDone::Refused(reason.into()));
         }
-        let address = record.address();
-        let key = Key::from(&address);
+        let (bucket, key) = record.stored_names();
+        let key = Key { bucket: &bucket, key: &key };
         if record.is_readable && self.connection.layout().bucket(key.bucket).conflict_rule != ConflictRule::Siblings {
             let reason = "counters, sets and maps need a bucket with the conflict rule siblings; use another bucket";
             return Err(NotDone::Refused(reason.into()));
@@ -481,7 +481,7 @@ impl Writer<'_> {
                 return Err(NotDone::Expired);
             }
             let written = match self.beside {
-                true => self.add(key, record).await,
+                true => Box::pin(self.add(key, record)).await,
                 false => self.write(key, record, blind).await,
             };
             let Err(error) = written else { return Ok(()) };
@@ -516,7 +516,7 @@ impl Writer<'_> {
             match put(value.bytes.clone(), context.clone()).await {
                 // A busy counter, set or map may fit without its history. Siblings need theirs, or they would add up.
                 Err(error @ Error::TooLarge(_)) if record.values.len() == 1 => {
-                    put(State::compacted(&value.bytes).ok_or(error)?, context).await?
+                    Box::pin(put(State::compacted(&value.bytes).ok_or(error)?, context)).await?
                 }
                 stored => stored?,
             };

@@ -14,13 +14,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use daemon::signals::TerminationSignals;
 use futures_util::future::join_all;
 use import::{Line, Position, Record};
 use tokio::{
     select,
     sync::{Mutex, watch},
+    task::unconstrained,
     time::{interval, sleep},
 };
 
@@ -178,9 +178,6 @@ pub(super) async fn run(
     (shared.failure.into_inner().map_or(Ok(()), Err), counts)
 }
 
-/// The bucket and the group, if the line names them, and the key.
-type BucketAndKey = (Option<String>, Option<Bytes>, Bytes);
-
 /// Locked by the slot that handles a record of the key.
 type Turn = Rc<Mutex<()>>;
 
@@ -188,8 +185,8 @@ struct Shared<'a> {
     prefix: RefCell<Prefix<Position>>,
     counts: RefCell<Counts>,
     saver: RefCell<Saver<'a>>,
-    /// Keys in flight; a second record of a key waits for the first.
-    keys: RefCell<HashMap<BucketAndKey, Turn>>,
+    /// The hashes of the keys in flight; a second record of a key waits for the first.
+    keys: RefCell<HashMap<u128, Turn>>,
     failure: RefCell<Option<CommandError>>,
     stopper: watch::Sender<bool>,
     stop: StopSignal,
@@ -197,19 +194,23 @@ struct Shared<'a> {
 
 impl Shared<'_> {
     async fn slot(&self, source: &Source, work: &impl RecordHandler) {
+        // One wait for all records, because each new one takes a lock that all slots share.
+        let mut stopped = std::pin::pin!(self.stop.wait());
         loop {
             let item = select! {
                 biased;
-                () = self.stop.wait() => return,
                 item = self.take(source) => item,
+                () = &mut stopped => return,
             };
-            let Some(item) = item else { return };
-            let Item { place, line, .. } = &item;
-            let number = self.prefix.borrow_mut().start(*place);
+            let Some(Item { place, line, share: _share }) = item else { return };
+            let number = self.prefix.borrow_mut().start(place);
             let (verdict, records, bytes) = match line {
                 Line::Blank => (Ok(()), 0, 0),
-                Line::Bad(reason) => (Err(NotDone::Refused(reason.clone())), 0, 0),
-                Line::Record(record) => (self.in_turn(record.clone(), work).await, 1, record.weight_bytes() as u64),
+                Line::Bad(reason) => (Err(NotDone::Refused(reason)), 0, 0),
+                Line::Record(record) => {
+                    let bytes = record.weight_bytes() as u64;
+                    (self.in_turn(record, work).await, 1, bytes)
+                }
             };
             let mut counts = self.counts.borrow_mut();
             match verdict {
@@ -220,7 +221,7 @@ impl Shared<'_> {
                 Err(NotDone::Expired) => counts.expired += 1,
                 Err(NotDone::Refused(reason)) => {
                     counts.refused += 1;
-                    if let Err(error) = self.saver.borrow_mut().rejects.report(source.line_number(*place), &reason) {
+                    if let Err(error) = self.saver.borrow_mut().rejects.report(source.line_number(place), &reason) {
                         return self.fail(error);
                     }
                 }
@@ -230,13 +231,14 @@ impl Shared<'_> {
         }
     }
 
-    /// The next line, once the window has space for it.
+    /// The next line, once the window has space for it, unless the command is ending.
     async fn take(&self, source: &Source) -> Option<Item> {
         while self.prefix.borrow().is_full() {
             // One record holds up tens of thousands, probably because a node is down: there is no need to be quick.
             sleep(TICK).await;
         }
         match source.next().await? {
+            _ if self.failure.borrow().is_some() => None,
             Ok(item) => Some(item),
             Err(error) => {
                 self.fail(error);
@@ -247,9 +249,10 @@ impl Shared<'_> {
 
     /// Handles a record after those of the same key before it.
     async fn in_turn(&self, record: Record, work: &impl RecordHandler) -> Result<(), NotDone> {
-        let key = (record.bucket.clone(), record.group.clone(), record.key.clone());
-        let turn = self.keys.borrow_mut().entry(key.clone()).or_default().clone();
-        let held = turn.lock().await;
+        let key = record.name_hash();
+        let turn = self.keys.borrow_mut().entry(key).or_default().clone();
+        // A task that has used up its budget would yield before it joins the queue, and a later record could go first.
+        let held = unconstrained(turn.lock()).await;
         let verdict = work.handle(record, &self.stop).await;
         drop(held);
         // The map and this function hold one reference each; more means that another slot waits.

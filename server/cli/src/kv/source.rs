@@ -88,7 +88,7 @@ pub(super) struct Files {
 pub(super) struct Item {
     pub(super) place: Position,
     pub(super) line: Line,
-    _share: OwnedSemaphorePermit,
+    pub(super) share: OwnedSemaphorePermit,
 }
 
 /// Shared by the readers of all files of a command, because they may have the same keys.
@@ -334,8 +334,9 @@ impl Sink {
     pub(super) fn send(&self, place: Position, line: Line) -> io::Result<()> {
         // A record larger than the budget takes all of it, and is then the only one.
         let share = u32::try_from(RECORD_OVERHEAD_BYTES + weight_bytes(&line)).unwrap_or(u32::MAX).min(BYTES_AHEAD_MAX);
-        let share = self.runtime.block_on(self.memory.clone().acquire_many_owned(share)).map_err(io::Error::other)?;
-        self.sender.blocking_send(Ok(Item { place, line, _share: share })).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let wait = |_| self.runtime.block_on(self.memory.clone().acquire_many_owned(share));
+        let share = self.memory.clone().try_acquire_many_owned(share).or_else(wait).map_err(io::Error::other)?;
+        self.sender.blocking_send(Ok(Item { place, line, share })).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 

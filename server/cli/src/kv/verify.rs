@@ -171,11 +171,11 @@ struct Reader<'a> {
 
 impl RecordHandler for Reader<'_> {
     async fn handle(&self, record: Record, stop: &StopSignal) -> Result<(), NotDone> {
-        let address = record.address();
-        let key = Key::from(&address);
+        let (bucket, key) = record.stored_names();
+        let key = Key { bucket: &bucket, key: &key };
         let mut retries = RetryPolicy::new(self.wait_timeout);
         loop {
-            let consistency = self.consistency.in_bucket(&address.bucket, &self.connection.layout());
+            let consistency = self.consistency.in_bucket(bucket.as_bytes(), &self.connection.layout());
             match self.connection.get(key, consistency).await {
                 Ok(read) => return self.compare(&record, &read),
                 Err(error) => retries.retry_after(error, stop).await?,
