@@ -103,6 +103,26 @@ impl Command {
         Ok(command)
     }
 
+    /// Whether it changes nothing, and its reply depends only on the key's value.
+    pub(crate) fn only_reads_value(&self) -> bool {
+        matches!(
+            self.name,
+            "GET"
+                | "MGET"
+                | "STRLEN"
+                | "EXISTS"
+                | "TYPE"
+                | "HGET"
+                | "HMGET"
+                | "HGETALL"
+                | "HEXISTS"
+                | "HLEN"
+                | "HSTRLEN"
+                | "HKEYS"
+                | "HVALS"
+        )
+    }
+
     /// Splits the arguments after the name into parts that each begin with a key.
     pub(crate) fn parts<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a [Bytes]> + use<'a> {
         match self.keys {
@@ -123,6 +143,15 @@ impl Keys {
             Self::Listed => Reply::Array(replies),
         }
     }
+}
+
+/// Whether a request is a command on keys whose reply contains no value.
+pub(crate) fn has_short_reply(request: &[Bytes]) -> bool {
+    Command::of(request).is_ok_and(|command| match command.name {
+        "SET" => !request[3..].iter().any(|option| is(option, "GET")),
+        "HKEYS" | "HVALS" => false,
+        name => command.keys != Keys::None && !name.contains("GET"),
+    })
 }
 
 pub(crate) fn is(argument: &[u8], word: &str) -> bool {

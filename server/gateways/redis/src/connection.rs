@@ -23,18 +23,20 @@ use wire::{Arrivals, Socket, StallLog};
 
 use crate::{
     BUFFER_BYTES_MAX,
-    commands::is,
+    commands::{has_short_reply, is},
     deadline::{Deadline, LATE},
     link::Link,
     memory::{FULL, OUT_OF_MEMORY, Share, work_bytes},
+    ordered_reads::{self, Read},
     reply::{Reply, TOO_LARGE, error},
     request::{Malformed, Request},
+    rounds::TINY_WRITES_MAX,
     server::{DRAIN_TIMEOUT, Shared},
     session::{Action, Session},
 };
 
 /// Maximum number of commands in flight per connection. Their replies are held in memory until they can be sent in
-/// order.
+/// order. Commands with short replies may bring it up to [`TINY_WRITES_MAX`].
 const PIPELINE_MAX: usize = 64;
 
 /// How long a connection may run commands before other connections, and its own socket, get a turn.
@@ -59,16 +61,18 @@ struct Connection {
     draining: watch::Receiver<bool>,
     reads_until: Option<Instant>,
     /// The commands in flight, and the key of the last.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<Pending<LocalBoxFuture<'static, Reply>>>,
     last_key: Bytes,
+    /// The reads that wait behind them, to [run together](ordered_reads).
+    reads: VecDeque<Pending<Read>>,
     /// The requests since the connection was last idle.
     batch_requests: usize,
     turn_began: Instant,
 }
 
-struct Pending {
+struct Pending<T> {
     name: Bytes,
-    reply: LocalBoxFuture<'static, Reply>,
+    work: T,
     _memory: Share,
 }
 
@@ -100,11 +104,12 @@ pub(crate) async fn serve(stream: TcpStream, shared: Rc<Shared>, draining: watch
         reads_until: None,
         pending: VecDeque::new(),
         last_key: Bytes::new(),
+        reads: VecDeque::new(),
         batch_requests: 0,
         turn_began: Instant::now(),
     };
     let last_error = connection.answer_all().await;
-    connection.finish_pending(0).await;
+    connection.finish_all().await;
     if let Some(reply) = last_error {
         connection.link.add_reply(&reply, connection.session.protocol);
     }
@@ -132,6 +137,7 @@ impl Connection {
                     self.answer(request, Deadline::after(arrived, self.shared.config.timeout)).await;
                 }
                 Ok(None) if self.link.input.has_ended => return None,
+                Ok(None) if !self.reads.is_empty() => self.finish_all().await,
                 Ok(None) => self.receive().await,
                 Err(Malformed(reason)) => {
                     self.shared.metrics.refuse(b"protocol", reason);
@@ -147,7 +153,7 @@ impl Connection {
         if let Some(first) = self.pending.front_mut() {
             select! {
                 biased;
-                reply = &mut first.reply => self.finish_first(reply),
+                reply = &mut first.work => self.finish_first(reply),
                 () = self.link.receive() => {}
             }
             return;
@@ -155,6 +161,7 @@ impl Connection {
         let is_between_requests = !self.link.input.is_within_request() && !self.session.is_in_transaction();
         if is_between_requests {
             self.batch_requests = 0;
+            self.pending.shrink_to(PIPELINE_MAX);
         }
         let patience = match self.reads_until {
             Some(_) if is_between_requests => Some(DRAIN_SILENCE),
@@ -176,7 +183,7 @@ impl Connection {
         let memory = match admitted {
             Ok(memory) => memory,
             Err(reply) => {
-                self.finish_pending(0).await;
+                self.finish_all().await;
                 self.session.refuse(&request);
                 return self.add_reply(&name, reply);
             }
@@ -184,15 +191,21 @@ impl Connection {
         match self.session.classify(request) {
             Action::OnKey(key, plan, queues) => {
                 // The queue of a key keeps the order of its own commands.
-                if key != self.last_key && !self.session.has_independent_keys() {
-                    self.finish_pending(0).await;
+                let is_behind = !self.reads.is_empty()
+                    || !self.pending.is_empty() && key != self.last_key && !self.session.has_independent_keys();
+                if is_behind && plan.only_reads_value() {
+                    let work = Read { queues, key, plan, deadline };
+                    return self.reads.push_back(Pending { name, work, _memory: memory });
                 }
-                let reply = plan.start(&queues, self.session.id, key.clone(), deadline).boxed_local();
-                self.pending.push_back(Pending { name, reply, _memory: memory });
+                if is_behind {
+                    self.finish_all().await;
+                }
+                let work = plan.start(&queues, self.session.id, key.clone(), deadline).boxed_local();
+                self.pending.push_back(Pending { name, work, _memory: memory });
                 self.last_key = key;
             }
             Action::Alone(request) => {
-                self.finish_pending(0).await;
+                self.finish_all().await;
                 // Boxed, so that an idle connection does not hold its state.
                 let reply = self.link.during(Box::pin(self.session.execute(request, deadline))).await;
                 if let Some(lease) = self.session.flush_lease.take().filter(|_| !self.link.input.has_ended) {
@@ -209,19 +222,43 @@ impl Connection {
         let may_overlap = memory.allows_ahead(bytes);
         // Its arguments are in memory already.
         memory.resize(request.iter().map(Bytes::len).sum());
-        self.finish_pending(if may_overlap { PIPELINE_MAX - 1 } else { 0 }).await;
+        if !may_overlap || self.reads.len() >= PIPELINE_MAX {
+            self.finish_all().await;
+        }
+        let may_go_deep = self.pending.len() >= PIPELINE_MAX && deadline.is_early() && has_short_reply(request);
+        self.finish_pending(if may_go_deep { TINY_WRITES_MAX - 1 } else { PIPELINE_MAX - 1 }).await;
         if self.link.is_full() {
             deadline.check()?;
             timeout_at(deadline.begin_by.into(), self.link.make_room()).await.map_err(|_| LATE)?;
         }
         memory.resize(0);
         memory.grow(bytes).inspect_err(|_| self.shared.metrics.refuse(b"buffers", FULL))?;
+        if self.pending.len() >= PIPELINE_MAX && !memory.add_key() {
+            self.finish_pending(PIPELINE_MAX - 1).await;
+        }
         Ok(memory)
+    }
+
+    async fn finish_all(&mut self) {
+        self.finish_pending(0).await;
+        let mut count = PIPELINE_MAX;
+        while !self.reads.is_empty() {
+            let reads: Vec<&Read> = self.reads.iter().take(count).map(|read| &read.work).collect();
+            let replies = self.link.during(Box::pin(ordered_reads::run(&reads))).await;
+            // Keys that keep changing must not make it repeat many reads for each that counts.
+            count = 2 * replies.len();
+            for reply in replies {
+                if let Some(Pending { name, .. }) = self.reads.pop_front() {
+                    self.add_reply(&name, reply);
+                }
+            }
+        }
+        self.reads.shrink_to_fit();
     }
 
     async fn finish_pending(&mut self, left: usize) {
         while self.pending.len() > left {
-            let reply = self.link.during(&mut self.pending[0].reply).await;
+            let reply = self.link.during(&mut self.pending[0].work).await;
             self.finish_first(reply);
         }
     }

@@ -23,12 +23,19 @@ pub(crate) struct Deadline {
     /// Nothing is sent to a node after this time.
     pub(crate) end: Instant,
     pub(crate) begin_by: Instant,
+    halfway: Instant,
 }
 
 impl Deadline {
     pub(crate) fn after(arrived: Instant, timeout: Duration) -> Self {
         let end = arrived + timeout;
-        Self { end, begin_by: end - RESERVE_MAX.min(timeout / 8) }
+        Self { end, begin_by: end - RESERVE_MAX.min(timeout / 8), halfway: end - timeout / 2 }
+    }
+
+    /// Whether half of the time is left. Only then may more work be in flight than the cluster finishes within the
+    /// reserve.
+    pub(crate) fn is_early(self) -> bool {
+        Instant::now() < self.halfway
     }
 
     /// Whether it is too late to begin work.

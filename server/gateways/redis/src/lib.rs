@@ -4,9 +4,10 @@
 //!
 //! A command, transaction or script is a function from one key's state to its next state and a reply (`state`,
 //! `commands`, `script`). A `queue` per key applies all waiting commands between one read and one conditional write.
-//! `transaction` distributes commands to the queues of their keys, and `keyspace` implements the commands that scan. A
-//! `session` is the state of a `connection`, whose `link` buffers its `input` and `output`. Each request has a `deadline`
-//! from its arrival, and counts against the `memory` limit until its reply is sent.
+//! `transaction` distributes commands to the queues of their keys, `ordered_reads` overlaps the reads of a pipeline, and
+//! `keyspace` implements the commands that scan. A `session` is the state of a `connection`, whose `link` buffers its
+//! `input` and `output`. Each request has a `deadline` from its arrival, and counts against the `memory` limit until its
+//! reply is sent.
 //!
 //! Everything runs on one thread, except for the I/O thread of each user's client.
 
@@ -23,6 +24,7 @@ mod keyspace;
 mod link;
 mod memory;
 mod metrics;
+mod ordered_reads;
 mod output;
 mod queue;
 mod reply;

@@ -20,6 +20,9 @@ const AHEAD_TOTAL_BYTES_MAX: i64 = TOTAL_BYTES_MAX / 2;
 /// What a running command allocates for each argument: handles to it, its place among the keys, and its reply.
 const ARGUMENT_WORK_BYTES: usize = 256;
 
+/// What a key in flight allocates: its queue, its task and its operation in the client.
+const KEY_WORK_BYTES: usize = 4 << 10;
+
 pub(crate) const FULL: &str = "requests and unread replies fill the proxy's memory";
 pub(crate) const OUT_OF_MEMORY: Reply = Reply::Error(Cow::Borrowed(
     "OOM requests and unread replies fill the proxy's memory; nothing was changed. Send less at once, or add proxies",
@@ -38,7 +41,10 @@ impl Share {
 
     /// Counts memory that is already in use.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        self.total.inc_by(bytes as i64 - mem::replace(&mut self.bytes, bytes as i64));
+        let growth = bytes as i64 - mem::replace(&mut self.bytes, bytes as i64);
+        if growth != 0 {
+            self.total.inc_by(growth);
+        }
     }
 
     /// Counts more memory. After an error, the caller must drop what it holds.
@@ -58,6 +64,15 @@ impl Share {
     /// The same, for work that could wait for its turn.
     pub(crate) fn allows_ahead(&self, bytes: usize) -> bool {
         self.total.get() <= if bytes <= TINY_BYTES_MAX { TOTAL_BYTES_MAX } else { AHEAD_TOTAL_BYTES_MAX }
+    }
+
+    /// Counts one more key in flight than a connection can always have, if there is room for it.
+    pub(crate) fn add_key(&mut self) -> bool {
+        let has_room = self.total.get() <= AHEAD_TOTAL_BYTES_MAX;
+        if has_room {
+            self.resize(self.bytes as usize + KEY_WORK_BYTES);
+        }
+        has_room
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashMap, HashSet, VecDeque, hash_map},
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant, UNIX_EPOCH},
@@ -74,8 +74,10 @@ pub(crate) struct Queues {
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
     /// The waiting jobs by key. A key has an entry while a task works on it.
-    waiting: RefCell<HashMap<Bytes, VecDeque<Job>>>,
+    waiting: RefCell<HashMap<Bytes, Waiting>>,
 }
+
+type Waiting = Rc<RefCell<VecDeque<Job>>>;
 
 pub(crate) struct Failure {
     pub(crate) reply: Reply,
@@ -160,12 +162,14 @@ impl Queues {
         if deadline.is_late() {
             job.refuse(LATE);
         } else {
-            let mut waiting = self.waiting.borrow_mut();
-            let jobs = waiting.entry(key).or_insert_with_key(|key| {
-                spawn_local(Rc::clone(self).work_on(key.clone()));
-                VecDeque::new()
-            });
-            jobs.push_back(job);
+            match self.waiting.borrow_mut().entry(key) {
+                hash_map::Entry::Occupied(waiting) => waiting.get().borrow_mut().push_back(job),
+                hash_map::Entry::Vacant(place) => {
+                    let waiting = Rc::new(RefCell::new([job].into()));
+                    spawn_local(Rc::clone(self).work_on(place.key().clone(), Rc::clone(&waiting)));
+                    place.insert(waiting);
+                }
+            }
         }
         async move {
             let received = match timeout_at((deadline.end + ERROR_WAIT).into(), &mut receiver).await {
@@ -179,21 +183,20 @@ impl Queues {
         }
     }
 
-    async fn work_on(self: Rc<Self>, key: Bytes) {
+    async fn work_on(self: Rc<Self>, key: Bytes, waiting: Waiting) {
         let mut conflicts = 0;
         let mut is_contended = self.counters.borrow().contains(&key[..]);
         let mut lacked_bytes = 0;
-        while self.waiting.borrow().get(&key).is_some_and(|jobs| !jobs.is_empty()) {
+        while !waiting.borrow().is_empty() {
             let mut room = self.rounds.enter(lacked_bytes).await;
-            let (again, has_conflicted) = self.round(&key, self.take_round(&key), is_contended, &mut room).await;
+            let jobs = take_round(&mut waiting.borrow_mut());
+            let (again, has_conflicted) = self.round(&key, jobs, is_contended, &mut room).await;
             lacked_bytes = room.lacked_bytes;
             drop(room);
             conflicts = if has_conflicted { conflicts + 1 } else { 0 };
-            if let Some(jobs) = self.waiting.borrow_mut().get_mut(&key) {
-                again.into_iter().rev().for_each(|job| jobs.push_front(job));
-                if conflicts > CONFLICTS_BEFORE_YIELDING {
-                    send_first_to_back(jobs);
-                }
+            again.into_iter().rev().for_each(|job| waiting.borrow_mut().push_front(job));
+            if conflicts > CONFLICTS_BEFORE_YIELDING {
+                send_first_to_back(&mut waiting.borrow_mut());
             }
             if has_conflicted {
                 is_contended = true;
@@ -204,17 +207,7 @@ impl Queues {
         self.waiting.borrow_mut().remove(&key);
     }
 
-    fn take_round(&self, key: &Bytes) -> Vec<Job> {
-        let (mut waiting, mut round) = (self.waiting.borrow_mut(), Vec::<Job>::new());
-        while round.len() < ROUND_JOBS_MAX
-            && round.first().is_none_or(|first| !first.is_alone)
-            && let Some(job) = waiting.get_mut(key).and_then(VecDeque::pop_front)
-        {
-            if job.deadline.is_late() { job.refuse(timed_out()) } else { round.push(job) }
-        }
-        round
-    }
-
+    /// The futures that write are boxed, so that the task of a key that is only read stays small.
     async fn round(&self, key: &Bytes, jobs: Vec<Job>, is_contended: bool, room: &mut Room<'_>) -> Again {
         let Some(last) = jobs.iter().map(|job| job.deadline).max() else { return Again::default() };
         let (mut state, version) = match self.read(key, &jobs[0].work, last).await {
@@ -229,15 +222,21 @@ impl Queues {
             && let Some((addition, count)) = self.find_addition(&jobs, &mut state)
         {
             self.remember_counter(key);
-            return self.add(key, addition, jobs, count).await;
+            return Box::pin(self.add(key, addition, jobs, count)).await;
         }
         let read_bytes = state.memory_bytes();
         let (applied, later) = self.apply(jobs, &mut state, version.as_ref());
-        let held_bytes = if applied.is_empty() { 0 } else { write_bytes(read_bytes, &state, &applied) };
+        if applied.is_empty() {
+            return (later, false);
+        }
+        let held_bytes = write_bytes(read_bytes, &state, &applied);
         let mut memory = Share::of(&self.metrics.buffered_bytes);
         let written = if room.hold(held_bytes) {
             memory.resize(held_bytes);
-            self.send(&applied, |deadline| self.write(key, state, version, deadline)).await
+            if applied.iter().all(|(job, _)| job.deadline.is_early()) {
+                room.step_aside(held_bytes);
+            }
+            self.send(&applied, |deadline| Box::pin(self.write(key, state, version, deadline))).await
         } else {
             None
         };
@@ -270,7 +269,7 @@ impl Queues {
             // The job that was to overwrite the key has been refused, so the others need a read after all.
             let is_unknown = at > 0 && version.is_none() && state.changes == 0;
             // The version after this round's write is not known yet.
-            let needs_version = state.changes > 0 && matches!(job.work.guard, Guard::Observe);
+            let needs_version = state.changes > 0 && matches!(job.work.guard, Guard::Observe | Guard::Identify);
             let is_apart = applied.first().is_some_and(|(first, _)| !self.may_share_write(first, &job));
             if is_full || is_unknown || needs_version || is_apart || !later.is_empty() || job.deadline.left().is_zero()
             {
@@ -366,7 +365,7 @@ impl Queues {
     /// Has no version if the round begins by overwriting the key, and so needs no read.
     async fn read(&self, key: &Bytes, first: &Work, deadline: Deadline) -> Result<(State, Option<Version>), Reply> {
         self.check_bucket()?;
-        if first.overwrites(self.now_ms()) {
+        if first.overwrites(|| self.now_ms()) {
             return Ok((State::new(None, self.now_ms()), None));
         }
         let get = self.bucket.get(key.clone()).timeout(deadline.left());
@@ -446,6 +445,17 @@ impl Job {
     fn fail(self, reply: Reply, maybe_applied: bool) {
         drop(self.sender.send(Err(Failure { reply, maybe_applied })));
     }
+}
+
+fn take_round(waiting: &mut VecDeque<Job>) -> Vec<Job> {
+    let mut round = Vec::<Job>::with_capacity(waiting.len().min(ROUND_JOBS_MAX));
+    while round.len() < ROUND_JOBS_MAX
+        && round.first().is_none_or(|first| !first.is_alone)
+        && let Some(job) = waiting.pop_front()
+    {
+        if job.deadline.is_late() { job.refuse(timed_out()) } else { round.push(job) }
+    }
+    round
 }
 
 /// Ends the jobs of a write that has failed, except for those that deserve another round.

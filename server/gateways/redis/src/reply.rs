@@ -1,6 +1,6 @@
 //! Redis replies, their encoding in RESP2 and RESP3, and the mapping from Quorate client errors to Redis errors.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt::Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -131,28 +131,34 @@ impl Reply {
         match (self, protocol) {
             (Self::Status(text), _) => line(b'+', text),
             (Self::Error(_) | Self::Refusal(_), _) => line(b'-', &self.message()),
-            (Self::Integer(number), _) => line(b':', &number.to_string()),
+            (Self::Integer(number), _) => number_line(b':', *number, out),
             (Self::Null | Self::NullArray, Protocol::Resp3) => line(b'_', ""),
             (Self::Null, Protocol::Resp2) => line(b'$', "-1"),
             (Self::NullArray, Protocol::Resp2) => line(b'*', "-1"),
             (Self::Bulk(bytes), _) => {
-                line(b'$', &bytes.len().to_string());
+                number_line(b'$', bytes.len() as i64, out);
                 out.put_slice(bytes);
                 out.put_slice(b"\r\n");
             }
             (Self::Array(items), _) => {
-                line(b'*', &items.len().to_string());
+                number_line(b'*', items.len() as i64, out);
                 items.iter().for_each(|item| item.encode(protocol, out));
             }
             (Self::Map(pairs), _) => {
                 match protocol {
-                    Protocol::Resp2 => line(b'*', &(2 * pairs.len()).to_string()),
-                    Protocol::Resp3 => line(b'%', &pairs.len().to_string()),
+                    Protocol::Resp2 => number_line(b'*', 2 * pairs.len() as i64, out),
+                    Protocol::Resp3 => number_line(b'%', pairs.len() as i64, out),
                 }
                 pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|item| item.encode(protocol, out));
             }
         }
     }
+}
+
+fn number_line(kind: u8, number: i64, out: &mut BytesMut) {
+    out.put_u8(kind);
+    // The buffer grows, so this can't fail.
+    _ = write!(out, "{number}\r\n");
 }
 
 impl From<bool> for Reply {

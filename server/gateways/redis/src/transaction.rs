@@ -12,13 +12,14 @@ use crate::{
     memory::Share,
     queue::{Failure, Queues},
     reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
+    rounds::{ROUNDS_MAX, TINY_BYTES_MAX, TINY_WRITES_MAX},
     script::Call,
     state::{Entry, State},
     work::{Budget, Done, Guard, Step, Version, Work},
 };
 
-/// How many keys of one command are in flight. The work for the others does not exist yet, and is never begun after a
-/// failure.
+/// How many keys of one command are in flight at first. The work for the others does not exist yet, and is never begun
+/// after a failure. Each key with a tiny reply adds one, up to the number of rounds that can run.
 pub(crate) const KEYS_IN_FLIGHT: usize = 128;
 
 /// A request that is valid as far as can be told without its keys.
@@ -69,6 +70,11 @@ impl Plan {
         self.keys() == Keys::Pairs && has_several_keys(slice::from_ref(self))
     }
 
+    /// See [`Command::only_reads_value`].
+    pub(crate) fn only_reads_value(&self) -> bool {
+        matches!(self, Self::Command(command, _) if command.only_reads_value())
+    }
+
     /// Submits a plan with [one key](Self::only_key) at once.
     pub(crate) fn start(
         self,
@@ -77,12 +83,17 @@ impl Plan {
         key: Bytes,
         deadline: Deadline,
     ) -> impl Future<Output = Reply> + use<> {
-        let (steps, keys) = (self.parts().map(|part| self.step(&part[1..])).collect(), self.keys());
-        let done = queues.submit_in_order(Some(connection), key, Work { steps, guard: Guard::None }, deadline);
-        async move { done.await.map_or_else(|it| it.reply, |done| keys.combine(done.replies.unwrap_or_default())) }
+        let (work, keys) = (self.work(Guard::None), self.keys());
+        let done = queues.submit_in_order(Some(connection), key, work, deadline);
+        done.map(move |done| done.map_or_else(|it| it.reply, |done| keys.combine(done.replies.unwrap_or_default())))
     }
 
-    fn keys(&self) -> Keys {
+    /// The work of a plan with one key.
+    pub(crate) fn work(&self, guard: Guard) -> Work {
+        Work { steps: self.parts().map(|part| self.step(&part[1..])).collect(), guard }
+    }
+
+    pub(crate) fn keys(&self) -> Keys {
         match self {
             Self::Command(command, _) => command.keys,
             Self::Script(_) => Keys::First,
@@ -159,9 +170,10 @@ pub(crate) async fn run(
     memory.grow(budget.bytes)?;
     // With the heads of the lists.
     let mut bytes = budget.bytes + (plans.len() + 1) * Reply::Null.bytes();
+    let (mut window, mut window_memory) = (KEYS_IN_FLIGHT, Share::of(&queues.metrics.buffered_bytes));
     loop {
         while outcome.failure.is_none()
-            && running.len() < KEYS_IN_FLIGHT
+            && (running.len() < KEYS_IN_FLIGHT || running.len() < window && deadline.is_early())
             && let Some((key, parts)) = by_key.next()
         {
             let steps = parts.iter().map(|part| part.plan.step(&part.arguments[1..])).collect();
@@ -173,7 +185,10 @@ pub(crate) async fn run(
         let Some((result, parts)) = running.next().await else { break };
         let Some(done) = outcome.add(result).filter(|_| outcome.failure.is_none()) else { continue };
         let Some(its_replies) = done.replies else { return Ok(None) };
-        bytes += its_replies.iter().map(Reply::bytes).sum::<usize>();
+        let its_bytes = its_replies.iter().map(Reply::bytes).sum::<usize>();
+        bytes += its_bytes;
+        let window_max = if done.has_written { TINY_WRITES_MAX } else { ROUNDS_MAX };
+        window += usize::from(window < window_max && its_bytes <= TINY_BYTES_MAX && window_memory.add_key());
         let counted = memory.grow(its_replies.iter().map(Reply::memory_bytes).sum());
         outcome.failure = if bytes > BUFFER_BYTES_MAX { Some(TOO_LARGE) } else { counted.err() };
         parts.iter().zip(its_replies).for_each(|(part, reply)| replies[part.place] = reply);

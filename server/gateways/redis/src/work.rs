@@ -33,6 +33,8 @@ pub(crate) enum Guard {
     None,
     /// Reports the key's version and entry.
     Observe,
+    /// Reports the key's version.
+    Identify,
     /// Runs the steps only if the key still has this version.
     Require(Version),
     /// Runs the steps only if the key was not written after this time, in milliseconds since 1970.
@@ -71,6 +73,7 @@ impl Work {
         let observed = match &self.guard {
             Guard::None => None,
             Guard::Observe => version.map(|version| (version.clone(), state.entry().cloned())),
+            Guard::Identify => version.map(|version| (version.clone(), None)),
             Guard::Require(required) if changes == 0 && version == Some(required) => {
                 state.is_expiry_observed = true;
                 None
@@ -83,11 +86,13 @@ impl Work {
             Guard::Require(_) | Guard::UnchangedSince(_) => return Ok(Done::default()),
         };
         // A single step enforces its own limits.
-        let (before, mut budget, mut replies) =
-            ((self.steps.len() > 1).then(|| state.clone()), Budget::new(), Vec::new());
+        let mut limits = (self.steps.len() > 1).then(|| (state.clone(), Budget::new()));
+        let mut replies = Vec::with_capacity(self.steps.len());
         for step in &self.steps {
             let reply = step.apply(state);
-            if let (Some(before), Err(refused)) = (&before, budget.spend(&reply)) {
+            if let Some((before, budget)) = &mut limits
+                && let Err(refused) = budget.spend(&reply)
+            {
                 state.clone_from(before);
                 return Err(refused);
             }
@@ -97,11 +102,14 @@ impl Work {
     }
 
     /// Whether it replaces the key without looking at it, as a plain `SET` does.
-    pub(crate) fn overwrites(&self, now_ms: i64) -> bool {
+    pub(crate) fn overwrites(&self, now_ms: impl FnOnce() -> i64) -> bool {
         let (Guard::None, Some(step @ (Step::Command(..) | Step::Store(_)))) = (&self.guard, self.steps.first()) else {
             return false;
         };
-        let mut probe = State::new(None, now_ms);
+        if matches!(step, Step::Command(command, _) if command.only_reads_value()) {
+            return false;
+        }
+        let mut probe = State::new(None, now_ms());
         step.apply(&mut probe);
         probe.changes > 0 && !probe.is_observed
     }
