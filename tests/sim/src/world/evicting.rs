@@ -15,7 +15,7 @@ use dynamo::{
     record,
     region_role::RegionRole,
     token,
-    version::Object,
+    version::{EXPIRES_LIFTED, Object, Version},
 };
 
 use super::{BUCKET_LWW, World, executor::Promise, regions::Notice};
@@ -103,17 +103,14 @@ impl World {
             self.control(node).members().others().next().is_none() && self.role(node) == RegionRole::STANDALONE;
         let clock = hlc::next(self.nodes[node].wall_ms(self.now_us), [seen_clock]);
         let Evictions { sampled, found } = &self.running(node).evictions;
-        let versions = || sampled.get(&store_key).into_iter().flat_map(|object| &object.versions);
-        let is_newer = |sibling: &Sibling| {
-            // An expiry of 0 is the latest.
-            let mut expiries = versions().filter_map(|it| it.content.bytes().and(Some(it.expires.wrapping_sub(1))));
-            versions().all(|it| it.clock < sibling.clock) || expiries.all(|it| it < sibling.expires.wrapping_sub(1))
-        };
+        let versions = sampled.get(&store_key).map_or(&[][..], |object| &object.versions);
         let problem = match found.get(&store_key).filter(|(_, context)| context == token::of(basis)) {
             _ if !is_cached => "is in no cache",
             None => "it has not read with this context",
-            Some((siblings, _)) if siblings.iter().any(is_newer) => "was replaced or touched after it was sampled",
-            Some(_) if is_lww && !is_alone && versions().any(|it| it.clock >= clock) => {
+            Some((siblings, _)) if siblings.iter().any(|sibling| is_newer(sibling, versions)) => {
+                "was replaced or touched after it was sampled"
+            }
+            Some(_) if is_lww && !is_alone && versions.iter().any(|it| it.clock >= clock) => {
                 "hides values that its tombstone will not"
             }
             Some(_) => return,
@@ -153,6 +150,14 @@ impl World {
     }
 }
 
+/// Whether a read has found a later write or a later expiry than any of the sampled versions has.
+fn is_newer(found: &Sibling, sampled: &[Version]) -> bool {
+    // Both 0 and a lifted expiry mean never. A read reports either as 0.
+    let end = |expires| if expires == 0 { EXPIRES_LIFTED } else { expires };
+    let mut values = sampled.iter().filter(|it| it.content.bytes().is_some());
+    sampled.iter().all(|it| it.clock < found.clock) || values.all(|it| end(it.expires) < end(found.expires))
+}
+
 /// The clock of a delete that only strips a strong value, or settles its key.
 pub(super) fn strips_at(action: &Action) -> Option<u64> {
     let Action::Delete { basis, .. } = action else { return None };
@@ -161,4 +166,22 @@ pub(super) fn strips_at(action: &Action) -> Option<u64> {
 
 fn is_in(bucket: &str, stored: &Bytes) -> bool {
     record::bucket(stored).map(bucket_of) == Some(bucket.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::version::{Actor, Content, Dot};
+
+    use super::*;
+
+    #[test]
+    fn an_entry_is_newer_only_if_it_was_written_later_or_expires_later() {
+        let is_newer = |(sampled_expires, clock, expires)| {
+            let (dot, content) = (Dot { actor: Actor(1), seq: 1 }, Content::Value { bytes: Bytes::new(), hash: 0 });
+            let sampled = Version { dot, op_id: OpId::NONE, clock: 5, expires: sampled_expires, content };
+            is_newer(&Sibling { value_bytes: 0, value: Bytes::new(), clock, hash: 0, expires }, &[sampled])
+        };
+        assert_eq!([(9, 5, 9), (9, 4, 8), (0, 5, 0), (EXPIRES_LIFTED, 5, 0)].map(is_newer), [false; 4]);
+        assert_eq!([(9, 6, 9), (9, 5, 10), (9, 5, 0), (EXPIRES_LIFTED, 6, 0)].map(is_newer), [true; 4]);
+    }
 }
