@@ -1,6 +1,7 @@
 //! Tests for the copies of a write that its quorum does not need, and that are held back to share a flush.
 
 use super::*;
+use crate::bug::{Bug, assert_noticed};
 
 /// A coordinator whose client has other writes in flight.
 fn pipelined(replicas: u8) -> TestCoordinator {
@@ -20,16 +21,40 @@ fn receivers(desk: &TestCoordinator) -> Vec<u16> {
 
 #[test]
 fn a_spare_copy_follows_the_reply_within_a_few_milliseconds() {
-    let mut desk = pipelined(3);
-    let local = desk.put_and_mint(Level::Quorum);
-    assert_eq!(receivers(&desk), [1]);
-    desk.commit(local, minted(&written(1, "v"), true));
-    assert!(!desk.has_reply());
-    desk.store_at(1);
-    assert_eq!(desk.reply().receipt.answered, [NodeIndex(0), NodeIndex(1)]);
-    desk.pass(5);
-    desk.store_at(2);
-    assert!(desk.is_done());
+    assert_noticed(Bug::HeldCopyCounts, || {
+        let mut desk = pipelined(3);
+        let local = desk.put_and_mint(Level::Quorum);
+        assert_eq!(receivers(&desk), [1]);
+        desk.commit(local, minted(&written(1, "v"), true));
+        assert!(!desk.has_reply());
+        desk.store_at(1);
+        assert_eq!(desk.reply().receipt.answered, [NodeIndex(0), NodeIndex(1)]);
+        desk.pass(5);
+        desk.store_at(2);
+        assert!(desk.is_done());
+    });
+}
+
+#[test]
+fn held_copies_leave_together_when_they_reach_512_or_512_kib() {
+    for (value_bytes, puts) in [(1, 512), (100 << 10, 6), (512 << 10, 1)] {
+        let (mut desk, version) = (pipelined(3), minted(&written(1, &"v".repeat(value_bytes)), true));
+        let mut put = || {
+            desk.effects.clear();
+            desk.put(Level::Quorum);
+            let (call, _) = desk.local_write();
+            desk.step(Input::Minted { call, minted: version.clone() });
+            receivers(&desk).into_iter().filter(|node| *node == 2).count()
+        };
+        // The second time shows that the bounds count from the last release.
+        for _ in 0..2 {
+            assert!((1..puts).all(|_| put() == 0), "values of {value_bytes} bytes");
+            assert_eq!(put(), puts, "values of {value_bytes} bytes");
+        }
+        desk.effects.clear();
+        desk.pass(5);
+        assert!(receivers(&desk).is_empty(), "no copy is left, or sent twice");
+    }
 }
 
 #[test]

@@ -380,6 +380,9 @@ impl WriteStage {
         for replica in self.tally.next_replicas().iter() {
             self.pending.insert(replica);
             self.send(replica, Some(state.call(replica, Ask::Whole)), state, shared);
+            if bug::is_on(Bug::HeldCopyCounts) && self.spares.contains(replica) {
+                self.tally.on_reply(replica, state.route.view, WriteAnswer::Durable);
+            }
         }
     }
 

@@ -39,7 +39,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I7, Bug::AtomicReadNotWrittenBack, 13),
     (Invariant::I7, Bug::WipedKeepsIdentity, 47),
     (Invariant::I8, Bug::AcknowledgeBeforeDurable, 0),
-    (Invariant::I8, Bug::HeldCopyCounts, 0),
+    (Invariant::I8, Bug::HeldCopyCounts, 2),
     (Invariant::I8, Bug::CountOneNodeTwice, 19),
     (Invariant::I8, Bug::WitnessCountsTwice, 14),
     (Invariant::I9, Bug::TreeIgnoresVersions, 3),
