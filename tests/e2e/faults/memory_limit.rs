@@ -15,6 +15,7 @@ use quorate_tests::{
     TEST_TIMEOUT,
     command::{binary, quorate_at},
     node::Node,
+    ports::free_port,
     run, skip, wait_until,
 };
 
@@ -112,6 +113,31 @@ fn a_bulk_load_stays_within_the_minimum_memory_limit() {
     });
     assert!(load.wait().unwrap().success() && node.stop().success(), "{}", node.said());
     assert!(peak < LIMIT_BYTES, "the node took {} MiB", peak >> 20);
+}
+
+#[test]
+#[ignore = "long"]
+fn many_http_batches_at_once_stay_within_the_minimum_memory_limit() {
+    let Some(mut shell) = shell_with_limit_file(LIMIT_FILES[0], LIMIT_BYTES) else { return };
+    let (folder, http) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", free_port()));
+    let lines: Vec<String> = (0..2_000).map(|at| format!(r#"{{"op":"put","key":"k{at}","value":"v"}}"#)).collect();
+    fs::write(folder.path().join("batch"), lines.join("\n")).unwrap();
+    shell.args(["env", &format!("QUORATE_HTTP_LISTEN={http}")]);
+    let mut node = start(shell, folder.path());
+    node.wait_until_listening();
+
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--noproxy", "*", "--parallel", "--parallel-immediate", "--data-binary", "@batch"]);
+    curl.args(vec![format!("http://{http}/v1/batch?timeout=60s"); 50]).current_dir(folder.path());
+    let posting = std::thread::spawn(move || curl.output().unwrap());
+    let mut peak = 0;
+    wait_until("the batches have ended", || {
+        peak = peak.max(anonymous_bytes(node.process_id().unwrap()));
+        posting.is_finished()
+    });
+    let results = String::from_utf8(posting.join().unwrap().stdout).unwrap();
+    assert!(peak < LIMIT_BYTES, "the node took {} MiB", peak >> 20);
+    assert_eq!((results.matches('\n').count(), results.matches("error").count()), (50 * lines.len(), 0));
 }
 
 #[test]

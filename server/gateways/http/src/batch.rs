@@ -13,6 +13,7 @@ use dynamo::{
     layout::Layout,
     operation::{Action, Address, Failure, Operation},
 };
+use futures_util::future::poll_immediate;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
@@ -29,7 +30,7 @@ use super::{
     streaming::{Chunks, error_line, lines_response, produce},
 };
 use admin::{
-    client::{Context, ReceiptText, parse_context},
+    client::{Context, HTTP_TIMEOUT, ReceiptText, parse_context},
     format,
     kv::{as_json, stored_as_json},
 };
@@ -89,6 +90,33 @@ struct Round {
     gets: usize,
 }
 
+impl Round {
+    /// Parses the next lines.
+    fn take<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<Item = &'a [u8]>, gets_max: usize) -> Self {
+        let value_bytes_max = execution.connection.gateway.node.config().value_bytes_max as usize;
+        let (mut round, mut writes, mut key_writes) = (Self::default(), HashMap::new(), 0);
+        while round.errors.len() < ROUND_LINES_MAX
+            && round.gets < gets_max
+            && key_writes < KEY_WRITES_MAX
+            && let Some(line) = lines.next()
+        {
+            match parse(execution, line, value_bytes_max) {
+                Ok(operation) => {
+                    round.gets += usize::from(matches!(operation.action, Action::Get { .. }));
+                    if operation.action.is_write() {
+                        key_writes =
+                            *writes.entry(operation.address.store_key).and_modify(|count| *count += 1).or_insert(1);
+                    }
+                    round.operations.push(operation);
+                    round.errors.push(None);
+                }
+                Err(problem) => round.errors.push(Some(problem)),
+            }
+        }
+        round
+    }
+}
+
 pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
     let parameters = Parameters::of(&head.uri, &["level", "r", "w", "n", "timeout"])?.traced(&head.headers);
     if user_session(&head.headers)?.is_some() {
@@ -131,7 +159,7 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
     })))
 }
 
-fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     body.split(|byte| *byte == b'\n').filter(|line| !line.iter().all(u8::is_ascii_whitespace))
 }
@@ -141,40 +169,42 @@ fn is_write(line: &[u8]) -> bool {
 }
 
 /// Executes the next lines and sends their results. Memory is reserved before, as if each get found the longest value.
-async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<Item = &'a [u8]>, chunks: &Chunks) {
+async fn execute_round<'a>(
+    execution: &Execution<'_>,
+    lines: &mut (impl Iterator<Item = &'a [u8]> + Clone),
+    chunks: &Chunks,
+) {
     let Connection { gateway, memory, .. } = execution.connection;
     let value_bytes_max = gateway.node.config().value_bytes_max as usize;
     // Siblings add up to more than the longest value.
     let get_bytes = gateway.memory.expected_read_bytes().unwrap_or(0).max(value_bytes_max);
     let gets_max = (gateway.memory.window_bytes() / get_bytes).max(1);
-    let (mut round, mut writes, mut key_writes) = (Round::default(), HashMap::new(), 0);
-    while round.errors.len() < ROUND_LINES_MAX
-        && round.gets < gets_max
-        && key_writes < KEY_WRITES_MAX
-        && let Some(line) = lines.next()
-    {
-        match parse(execution, line, value_bytes_max) {
-            Ok(operation) => {
-                round.gets += usize::from(matches!(operation.action, Action::Get { .. }));
-                if operation.action.is_write() {
-                    key_writes =
-                        *writes.entry(operation.address.store_key).and_modify(|count| *count += 1).or_insert(1);
-                }
-                round.operations.push(operation);
-                round.errors.push(None);
-            }
-            Err(problem) => round.errors.push(Some(problem)),
-        }
-    }
-    let Round { operations, errors, gets } = round;
-    let message_bytes: usize = errors.iter().flatten().map(|problem| problem.message().len()).sum();
-    let base_bytes = errors.len() * RESULT_BYTES + 2 * message_bytes;
-    // Admitted first, so that reservations for values that may never come leave half of the budget to real responses.
-    let reserve = async {
+    let start = lines.clone();
+    let mut round = Round::take(execution, lines, gets_max);
+    let (gets, operation_count) = (round.gets, round.operations.len());
+    let message_bytes: usize = round.errors.iter().flatten().map(|problem| problem.message().len()).sum();
+    let base_bytes = round.errors.len() * RESULT_BYTES + 2 * message_bytes;
+    let mut reserve = pin!(async {
+        // Admitted first, so that reservations for values that may never come leave half of the budget to real responses.
         let admitted = if gets > 0 { Some(gateway.memory.admit_reads(gets * get_bytes).await?) } else { None };
-        Ok::<_, Problem>((memory.reserve(base_bytes + gets * get_bytes).await?, admitted))
+        let reservation = memory.reserve(base_bytes + gets * get_bytes).await?;
+        // Taken last, so that a slow reader holds none.
+        let wait = execution.parameters.timeout.unwrap_or(HTTP_TIMEOUT);
+        Ok::<_, Problem>((reservation, (admitted, gateway.slots.take_lines(operation_count, wait).await?)))
+    });
+    let reserved = match poll_immediate(&mut reserve).await {
+        Some(reserved) => reserved,
+        // Parsed lines take many times their length, so they are not held while the round waits.
+        None => {
+            drop(round);
+            let reserved = reserve.await;
+            *lines = start;
+            round = Round::take(execution, lines, gets_max);
+            reserved
+        }
     };
-    let (results, reservation) = match reserve.await {
+    let Round { operations, errors, .. } = round;
+    let (results, reservation) = match reserved {
         Ok((mut reservation, _admitted)) => {
             let results = execute(execution, &operations).await;
             if gets > 0 {

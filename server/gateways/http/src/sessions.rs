@@ -24,7 +24,8 @@ use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
 
-/// Maximum number of open cluster clients. Each has a thread and connections to the nodes.
+/// Maximum number of open cluster clients. Each has a thread and connections to the nodes, and takes about 2 MiB, so
+/// this and the next limit are scaled down on a node with little memory.
 const CLIENTS_MAX: usize = 256;
 
 /// With this many clients open, further callers share one for each token, so that a large fleet needs no more threads.
@@ -91,9 +92,12 @@ pub(super) struct Sessions {
     clients: Arc<Mutex<Clients>>,
 }
 
-/// By token and caller. The empty token is anonymous.
-#[derive(Default)]
-struct Clients(HashMap<String, Entry>);
+struct Clients {
+    /// By token and caller. The empty token is anonymous.
+    entries: HashMap<String, Entry>,
+    count_max: usize,
+    own_count_max: usize,
+}
 
 type Slot = OnceCell<Arc<ClusterConnection>>;
 
@@ -110,7 +114,9 @@ impl Sessions {
             tls_server_name: Some(tls.server_name.clone()),
             ..TlsOptions::default()
         };
-        Self { identity, clients: Arc::default() }
+        let memory = node.config().memory;
+        let clients = Clients::new(memory.scale(CLIENTS_MAX), memory.scale(OWN_CLIENTS_MAX));
+        Self { identity, clients: Arc::new(Mutex::new(clients)) }
     }
 }
 
@@ -182,39 +188,43 @@ impl Gateway {
 }
 
 impl Clients {
+    fn new(count_max: usize, own_count_max: usize) -> Self {
+        Self { entries: HashMap::new(), count_max, own_count_max }
+    }
+
     fn has_room_for_own(&self, key: &str) -> bool {
-        self.0.len() < OWN_CLIENTS_MAX || self.0.contains_key(key)
+        self.entries.len() < self.own_count_max || self.entries.contains_key(key)
     }
 
     /// The slot of a token, and whether it is new. At the limit it replaces the client that has been idle longest.
     fn slot(&mut self, token: &str) -> Result<(Arc<Slot>, bool), Problem> {
-        if let Some(entry) = self.0.get_mut(token) {
+        if let Some(entry) = self.entries.get_mut(token) {
             entry.used = Instant::now();
             return Ok((Arc::clone(&entry.slot), false));
         }
-        if self.0.len() >= CLIENTS_MAX {
-            let idle = self.0.iter().filter(|(_, entry)| entry.is_idle()).min_by_key(|(_, entry)| entry.used);
+        if self.entries.len() >= self.count_max {
+            let idle = self.entries.iter().filter(|(_, entry)| entry.is_idle()).min_by_key(|(_, entry)| entry.used);
             let oldest = idle.map(|(token, _)| token.clone()).ok_or_else(|| {
                 Problem::overloaded(
                     "this node has reached its limit of tokens in concurrent use; nothing was done. Back off and \
                      try again",
                 )
             })?;
-            self.0.remove(&oldest);
+            self.entries.remove(&oldest);
         }
         let slot = Arc::new(Slot::new());
-        self.0.insert(token.to_owned(), Entry { slot: Arc::clone(&slot), used: Instant::now() });
+        self.entries.insert(token.to_owned(), Entry { slot: Arc::clone(&slot), used: Instant::now() });
         Ok((slot, true))
     }
 
     /// Removes a client that is invalid or has been idle for too long. Returns whether it is gone.
     fn expire(&mut self, token: &str, slot: &Weak<Slot>, is_valid: bool, now: Instant) -> bool {
-        let Some(entry) = self.0.get(token).filter(|entry| Arc::as_ptr(&entry.slot) == slot.as_ptr()) else {
+        let Some(entry) = self.entries.get(token).filter(|entry| Arc::as_ptr(&entry.slot) == slot.as_ptr()) else {
             return true;
         };
         let has_expired = !is_valid || entry.is_idle() && now >= entry.used + IDLE_MAX;
         if has_expired {
-            self.0.remove(token);
+            self.entries.remove(token);
         }
         has_expired
     }
@@ -266,24 +276,24 @@ mod tests {
 
     #[test]
     fn clients_are_bounded_and_only_idle_ones_are_replaced() {
-        let mut clients = Clients::default();
+        let mut clients = Clients::new(CLIENTS_MAX, 1);
         let mut in_use: Vec<_> = (0..CLIENTS_MAX).map(|token| clients.slot(&token.to_string()).unwrap()).collect();
         assert!(clients.slot("another").is_err());
         in_use.pop();
         assert!(clients.slot("another").is_ok());
-        assert_eq!(clients.0.len(), CLIENTS_MAX);
+        assert_eq!(clients.entries.len(), CLIENTS_MAX);
     }
 
     #[test]
     fn a_client_expires_when_it_is_idle_or_its_token_is_invalid() {
-        let mut clients = Clients::default();
+        let mut clients = Clients::new(CLIENTS_MAX, 1);
         let [idle, busy] = ["idle", "busy"].map(|token| clients.slot(token).unwrap().0);
         let (weak_idle, weak_busy, now) = (Arc::downgrade(&idle), Arc::downgrade(&busy), Instant::now());
         drop(idle);
         assert!(!clients.expire("idle", &weak_idle, true, now));
         assert!(clients.expire("idle", &weak_idle, true, now + IDLE_MAX));
         assert!(!clients.expire("busy", &weak_busy, true, now + IDLE_MAX));
-        assert!(clients.expire("busy", &weak_busy, false, now) && clients.0.is_empty());
+        assert!(clients.expire("busy", &weak_busy, false, now) && clients.entries.is_empty());
     }
 
     #[test]
