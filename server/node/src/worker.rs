@@ -12,6 +12,7 @@ mod intake;
 mod load_sampling;
 mod local_caller;
 mod local_writes;
+mod memory_pressure;
 mod node_parts;
 mod operation_metrics;
 mod own_operations;

@@ -49,6 +49,13 @@ pub struct MemoryError {
     needed_mib: u64,
 }
 
+#[cfg(test)]
+impl From<u64> for MemoryLimit {
+    fn from(bytes: u64) -> Self {
+        Self(bytes)
+    }
+}
+
 impl MemoryLimit {
     pub(super) const NONE: Self = Self(u64::MAX);
 

@@ -17,6 +17,7 @@ use std::{
 
 use dynamo::operation::{ErrorCode, Failure};
 
+use super::memory_pressure::MemoryPressure;
 use crate::process::counters::Counters;
 
 /// The retry delay suggested to a rejected caller: the duration of a few batches, after which there is capacity again.
@@ -36,6 +37,7 @@ pub struct AdmissionLimit {
     bytes: AtomicUsize,
     operations_max: usize,
     bytes_max: usize,
+    pressure: Option<MemoryPressure>,
 }
 
 /// The quota of one connection.
@@ -66,7 +68,19 @@ pub struct Admitted {
 
 impl AdmissionLimit {
     pub fn new(operations_max: usize, bytes_max: usize) -> Self {
-        Self { operations: AtomicUsize::new(0), bytes: AtomicUsize::new(0), operations_max, bytes_max }
+        Self { operations: AtomicUsize::new(0), bytes: AtomicUsize::new(0), operations_max, bytes_max, pressure: None }
+    }
+
+    pub(super) fn with_pressure(self, pressure: Option<MemoryPressure>) -> Self {
+        Self { pressure, ..self }
+    }
+
+    /// Whether this many operations, or the bytes in flight, are too many for the memory that is left.
+    fn lacks_memory(&self, operations: usize) -> bool {
+        self.pressure.as_ref().map(MemoryPressure::halvings).is_some_and(|halvings| {
+            operations > self.operations_max >> halvings
+                || self.bytes.load(Ordering::Relaxed) >= self.bytes_max >> halvings
+        })
     }
 
     /// The load: from 0 for none to 255 at the limit.
@@ -110,10 +124,11 @@ impl ConnectionQuota {
             || self.operations.get() + operations > self.operations_max
             || limit.bytes.load(Ordering::Relaxed) >= limit.bytes_max
             || self.bytes.get() >= self.bytes_max;
-        if is_over {
+        // A call that is alone is admitted, because the allocator returns memory only while the node works.
+        if is_over || taken > operations && limit.lacks_memory(taken) {
             limit.operations.fetch_sub(operations, Ordering::Relaxed);
             self.counters.overloads.add(operations as u64);
-            return Err(overloaded());
+            return Err(overloaded(is_over));
         }
         self.operations.set(self.operations.get() + operations);
         self.counters.operations_in_flight.add(operations as u64);
@@ -179,22 +194,20 @@ impl Drop for Admitted {
     }
 }
 
-fn overloaded() -> Failure {
-    Failure {
-        retry_after_ms: RETRY_AFTER_MS,
-        ..Failure::new(
-            ErrorCode::Overloaded,
-            "this node or connection has too many requests in flight; nothing was done. Try again after the \
-             suggested delay",
-        )
-    }
+fn overloaded(is_over_limit: bool) -> Failure {
+    let message = if is_over_limit {
+        "this node or connection has too many requests in flight; nothing was done. Try again after the suggested delay"
+    } else {
+        "this node has too little memory left for more requests; nothing was done. Try again after the suggested delay"
+    };
+    Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Overloaded, message) }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use super::{AdmissionLimit, ConnectionQuota};
+    use super::{AdmissionLimit, ConnectionQuota, MemoryPressure};
     use crate::process::counters::Counters;
 
     #[test]
@@ -208,6 +221,21 @@ mod tests {
         assert_eq!((limit.load(), counters.operations_in_flight.read(), counters.overloads.read()), (255, 100, 52));
         drop((first, second));
         assert_eq!((limit.load(), counters.operations_in_flight.read()), (0, 0));
+    }
+
+    #[test]
+    fn less_is_admitted_the_more_memory_is_in_use_and_a_call_that_is_alone_always_is() {
+        let admitted = |used: fn() -> u64, operations, bytes| {
+            let pressure = MemoryPressure::measuring(100, 10, used);
+            let limit = Arc::new(AdmissionLimit::new(4_096, 8_192).with_pressure(Some(pressure)));
+            let quota = ConnectionQuota::new(limit, Arc::default(), usize::MAX, usize::MAX);
+            let call = || quota.admit(operations).ok().map(|mut call| (call.grow(bytes), call));
+            std::iter::from_fn(call).collect::<Vec<_>>().len()
+        };
+        let used: [fn() -> u64; 4] = [|| 100, || 101, || 130, || 1_000];
+        assert_eq!(used.map(|used| admitted(used, 1, 0)), [4_096, 2_048, 512, 8]);
+        assert_eq!(used.map(|used| admitted(used, 1, 512)), [16, 8, 2, 1]);
+        assert_eq!(used.map(|used| admitted(used, 1_024, 0)), [4, 2, 1, 1]);
     }
 
     #[test]

@@ -15,10 +15,21 @@ use reports::load::LoadHistory;
 use schema::convert::RepairStatus;
 
 use super::{
-    admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
-    operation_metrics::OperationMetrics, pacing::Pacing, record_memory::RecordMemory, refusal_log::RefusalLog,
-    region_handle::RegionHandle, sharing::LastCalls, slow_requests::RecentSlowRequests, stalls::Stalls,
-    worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
+    admission::AdmissionLimit,
+    backlog::Backlog,
+    hot_keys::HotKeyCounts,
+    local_writes::WriteIds,
+    memory_pressure::{CLIENTS_FROM_STEP, MemoryPressure, PEERS_FROM_STEP},
+    operation_metrics::OperationMetrics,
+    pacing::Pacing,
+    record_memory::RecordMemory,
+    refusal_log::RefusalLog,
+    region_handle::RegionHandle,
+    sharing::LastCalls,
+    slow_requests::RecentSlowRequests,
+    stalls::Stalls,
+    worker_tasks::WorkerTasks,
+    writes_in_flight::WritesInFlight,
 };
 use crate::{
     gossip::MembershipView,
@@ -95,17 +106,22 @@ impl NodeParts {
     pub fn new(parts: &Arc<maintenance::NodeParts>, gossip: Arc<MembershipView>) -> Self {
         let config = &parts.config;
         let workers = parts.client_latencies.len();
+        let limit = |operations_max, bytes_max, from_step| {
+            let pressure = MemoryPressure::new(config, from_step);
+            Arc::new(AdmissionLimit::new(operations_max, bytes_max).with_pressure(pressure))
+        };
         Self {
             counters: (0..workers).map(|_| Arc::default()).collect(),
             operation_metrics: (0..workers).map(|_| OperationMetrics::default()).collect(),
             load_history: LoadHistory::default(),
             hot_keys: HotKeyCounts::new(workers),
             slow_requests: RecentSlowRequests::default(),
-            client_limit: Arc::new(AdmissionLimit::new(config.admission.operations_max, config.admission.bytes_max)),
-            peer_limit: Arc::new(AdmissionLimit::new(
+            client_limit: limit(config.admission.operations_max, config.admission.bytes_max, CLIENTS_FROM_STEP),
+            peer_limit: limit(
                 config.memory.scale(PEER_OPERATIONS_MAX),
                 config.memory.scale(PEER_BYTES_MAX),
-            )),
+                PEERS_FROM_STEP,
+            ),
             backlog: Backlog::new(
                 BACKLOG_BYTES_MAX
                     .min(config.admission.bytes_per_connection_max.max(config.memory.scale(BACKLOG_BYTES_MAX))),
