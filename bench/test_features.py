@@ -43,6 +43,11 @@ def test_only_writes_wait_for_a_replica_and_those_in_flight_share_the_wait():
 
 @pytest.mark.parametrize(("grows", "seconds", "is_flagged"), [(True, 150, False), (True, 250, True), (False, 3, True)])
 def test_growth_is_judged_by_that_of_the_job(grows, seconds, is_flagged):
-    sized = {scale: Case("case", EMPTY, Step("get", scale), grows=grows) for scale in (1, 100)}
-    row = command.report.row("rust", sized, [[Cost(wall, 0, 0, 0)] for wall in (1, 1, seconds, 2)])
+    sized = {scale: Case("case", EMPTY, Step("get_many", items=scale), grows=grows) for scale in (1, 100)}
+    row = command.report.row("rust", sized, [[Cost(wall, 1, 1, 0)] for wall in (1, 1, seconds, 2)])
     assert (row["is_superlinear"], row["large"]["gap"]) == (is_flagged, seconds / 2)
+
+
+def test_cpu_time_that_grows_is_flagged_although_the_wall_time_does_not():
+    sized = dict.fromkeys((1, 100), Case("case", EMPTY, Step("put"), grows=False))
+    assert command.report.row("rust", sized, [[Cost(9, 1, 1, 0)], [Cost(9, 1, 7, 0)]])["growth"] == 4

@@ -3,7 +3,8 @@
 from typing import NamedTuple
 
 LIBRARIES = ("rust", "python", "node")
-INTERFACES = (*LIBRARIES, "http", "command", "proxy")
+WITHOUT_PROXY = (*LIBRARIES, "http", "command")
+INTERFACES = (*WITHOUT_PROXY, "proxy")
 
 # Patterns for `Step.expect`. `$changed` is the value followed by `-changed`.
 VALUE, CHANGED, KEY, LINE = "$value(?!-changed)", "$changed", r"key-\d{12}", r"sku-\d+"
@@ -61,6 +62,11 @@ def number(*allowed: int) -> tuple[str, int]:
     return rf"\b(?:{'|'.join(map(str, allowed))})\b.*", 1
 
 
+def growing(calls: int, scale: int) -> tuple[int, int]:
+    """How many calls to make together, and how many one by one, where their number is the size."""
+    return max(1, calls * scale // 4), max(1, calls * scale // 50)
+
+
 def cases(scale: int, calls: int) -> list[Case]:
     """`scale` is 1 for the small size. `calls` is how often an interface repeats a short call to get a stable time."""
     families = (single_keys, many_keys, data_types, groups, rankings, changes, codecs, whole_clusters)
@@ -86,14 +92,14 @@ def single_keys(scale: int, calls: int) -> list[Case]:
     get, put, stored = each("get", (VALUE, 1)), each("put"), holds(VALUE)
     existing, expiring = (fill._replace(items=calls),), (each("put_with_ttl")._replace(in_flight=64),)
     small = Data("small", (Step("put_many", items=200),))
-    burst, few = calls * scale // 4 + 1, (calls // 64 + 1) * scale
+    burst, few = growing(calls, scale)
     puts, burst_stored = Step("put", burst, in_flight=64), Step("get_many", expect=(VALUE, burst), items=burst)
     cache = Data("cache", options="--max-bytes 1MB --when-full evict", needs_own_cluster=True)
     return [
         Case("get", values, get),
         Case("get, 64 in flight", small, Step("get", burst, (VALUE, 1), in_flight=64, keys=200)),
         Case("get, 64 connections", small, Step("get_on_connections", 2 * calls * scale, in_flight=64, keys=200)),
-        Case("get, strong", strong, get, interfaces=INTERFACES[:-1]),
+        Case("get, strong", strong, get, interfaces=WITHOUT_PROXY),
         Case("get, compressed", compressed, get),
         Case("get, bounded staleness", values, each("get", (VALUE, 1), "stale"), interfaces=LIBRARIES),
         Case("exists", values, each("exists", ("(?i)true|1", 1)), grows=False),
@@ -102,7 +108,7 @@ def single_keys(scale: int, calls: int) -> list[Case]:
         Case("put, 64 in flight, with a feed", Data("logged", options="--feed 1d"), puts, after=burst_stored),
         # A later key may evict an earlier one, so only a new one can be checked.
         Case("put, 64 in flight, cache", cache, puts, after=Step("put_then_get", 1, (VALUE, 1), prefix="$turn-new-")),
-        Case("put, strong", strong, put, after=stored, interfaces=INTERFACES[:-1]),
+        Case("put, strong", strong, put, after=stored, interfaces=WITHOUT_PROXY),
         Case("put, compressed", compressed, put, after=stored),
         Case("put with a TTL", EMPTY, each("put_with_ttl"), after=stored),
         Case("put if absent", strong, each("put_if_absent"), after=stored),
@@ -126,8 +132,10 @@ def single_keys(scale: int, calls: int) -> list[Case]:
 def many_keys(scale: int, _calls: int) -> list[Case]:
     keys, rows = 100 * scale, 500 * scale
     put, get = Step("put_many", items=keys), Step("get_many", expect=(VALUE, keys), items=keys)
-    loaded, gone = Data("loaded", (put,)), get._replace(expect=(VALUE, 0))
-    needles = Data("needles", (put, Step("put_many", items=10, prefix="needle-key-")))
+    # The first scan of a bucket reads all buckets, and builds an index for the later ones.
+    index = Step("scan")
+    loaded, gone = Data("loaded", (put, index)), get._replace(expect=(VALUE, 0))
+    needles = Data("needles", (put, Step("put_many", items=10, prefix="needle-key-"), index))
     table, stored = Data("table", (Step("put_many", items=rows),)), Step("get_many", 1, (VALUE, rows), rows)
     native = (*LIBRARIES, "http")
     return [
@@ -148,7 +156,7 @@ def many_keys(scale: int, _calls: int) -> list[Case]:
 
 
 def data_types(scale: int, calls: int) -> list[Case]:
-    size, few, burst, some = 10 * scale, (calls // 64 + 1) * scale, calls * scale // 4 + 1, calls // 4 + 1
+    size, some, (burst, few) = 10 * scale, calls // 4 + 1, growing(calls, scale)
     add, members = Step("set_add", items=size), Step("set_get", expect=(KEY, size))
     fill, fields = Step("map_fill", items=size), Step("map_get", some, (VALUE, size))
     total, count = Step("counter_get", 1, number(1000 * few)), Step("map_increment", some, keys=1, prefix="count-")
@@ -170,10 +178,10 @@ def data_types(scale: int, calls: int) -> list[Case]:
 def groups(scale: int, calls: int) -> list[Case]:
     size, some = 1000 * scale, calls // 4 + 1
     fill, page = Step("group_fill", items=size), Step("group_page", some, (VALUE, 100))
-    group, growing = Data("group", (fill, page._replace(calls=1))), Data("growing", (fill._replace(items=size // 10),))
+    group, log = Data("group", (fill, page._replace(calls=1))), Data("log", (fill._replace(items=size // 10),))
     put, left = Step("group_put", calls, name="box-base"), Step("group_count", 1, number(10))
     return [
-        Case("group put", growing, put, after=page._replace(calls=1, name="box-base"), grows=False),
+        Case("group put", log, put, after=page._replace(calls=1, name="box-base"), grows=False),
         Case("group list a page", group, page, grows=False),
         Case("group list all", group, Step("group_read", expect=(VALUE, size))),
         Case("group count", group, Step("group_count", expect=number(size))),
@@ -230,13 +238,14 @@ def whole_clusters(scale: int, calls: int) -> list[Case]:
     buckets = Data("tenants", (spread._replace(calls=60 * calls),), needs_own_cluster=True)
     spread_stored = Step("get_in_bucket", 1, (VALUE, 1), value_bytes=3000, prefix="tenant-")
     watched = Data("beside-watches", (Step("hold_watches", 10, items=3 * scale, in_flight=10),), "", True)
-    few = calls // 8 + 1
+    put, stored = Step("put", calls // 8 + 1), Step("get", calls // 8 + 1, (VALUE, 1))
     saved = Data("saved", (Step("put_many", items=rows), Step("backup")), needs_own_cluster=True)
     backup, intact = Step("backup"), Step("backup_verify")
     change, restored = Step("put_many", items=rows // 100), Step("get_many", 1, (VALUE, rows), rows, prefix="base-key-")
     return [
         Case("put, many buckets", buckets, spread, after=spread_stored, grows=False),
-        Case("put, beside idle watches", watched, Step("put", few), (), Step("get", few, (VALUE, 1)), grows=False),
+        # The proxy has its own bucket, whose setup would double the watches.
+        Case("put, beside idle watches", watched, put, after=stored, grows=False, interfaces=WITHOUT_PROXY),
         Case("backup", saved, backup, after=intact),
         Case("backup, 1% more", saved, backup._replace(name="box-base"), (change,), intact._replace(name="box-base")),
         Case("backup restore", saved, Step("restore", name="box-base"), after=restored, needs_empty_cluster=True),

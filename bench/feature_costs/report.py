@@ -24,8 +24,13 @@ def row(interface: str, sized: dict[int, Case], costs: list[list[Cost]]) -> Row:
     (small_scale, case), (large_scale, large_case) = min(sized.items()), max(sized.items())
     small_rounds, large_rounds = batched(costs, len(costs) // 2, strict=True)
     small, large = size(case.timed.calls, *small_rounds), size(large_case.timed.calls, *large_rounds)
-    growth = large["ours"]["wall_s"] * large["calls"] / (small["ours"]["wall_s"] * small["calls"])
-    growth /= large_scale / small_scale if case.grows else 1
+    # Work in the background shows only in the CPU time, and waiting only in the wall time.
+    growth = max(
+        sum(large["ours"][name] for name in names) / sum(small["ours"][name] for name in names)
+        for names in (["wall_s"], ["client_cpu_s", "server_cpu_s"])
+    )
+    if case.grows and small["calls"] == large["calls"]:
+        growth /= large_scale / small_scale
     summary = {"case": case.name, "interface": interface, "growth": growth, "is_superlinear": growth > GROWTH_MAX}
     return summary | {"small": small, "large": large}
 
