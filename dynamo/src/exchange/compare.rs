@@ -192,7 +192,7 @@ impl Comparison<'_> {
         let (Some(first), Some(last)) = (parts.iter().position(differs), parts.iter().rposition(differs)) else {
             return false;
         };
-        // Equal children at either end may have been repaired already. Many in between show that differences are sparse.
+        // Equal children at either end may have been repaired already. Many in between mean sparse differences.
         let (span, differing) = (&parts[first..=last], parts.iter().filter(|part| differs(part)).count() as u64);
         let equal_expected = span.iter().filter(|part| part.count > 0).map(chance_of_equality).sum::<u64>() / CERTAIN;
         Contrast::total(parts).differences > self.stream_threshold
