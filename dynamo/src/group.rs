@@ -5,6 +5,7 @@
 //! each item would return. The client combines their lists in a [`Merge`], and reads only the items on which they
 //! disagree. [`crate::range_read`] chooses the owners.
 
+mod first_items;
 pub mod ranking;
 pub mod score;
 pub mod skip;
@@ -13,8 +14,9 @@ mod tests;
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
+use self::first_items::FirstItems;
 use crate::{
     bug::{self, Bug},
     ident::{GROUP_BITS, NameError, StoreKey, item_key, split_item, user_key},
@@ -24,6 +26,9 @@ use crate::{
 
 /// The maximum number of items in a page. With the longest keys, they take 1 MiB.
 pub const PAGE_ITEMS_MAX: usize = 1_000;
+
+/// The size of one allocation for sort keys: enough for a page with short ones.
+const SORT_KEYS_BYTES: usize = 4 << 10;
 
 /// A request for the first items of a range of sort keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,6 +68,8 @@ pub enum Detail {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Item {
     pub sort_key: Bytes,
+    /// The key of its record, if the owner's walk has found that. It is not sent.
+    pub store_key: Option<StoreKey>,
     /// The number of live versions.
     pub siblings: u16,
     /// The size of all live values.
@@ -95,6 +102,8 @@ pub struct Selection {
     stored_name: Bytes,
     now: u64,
     best: FirstItems,
+    /// Room for the next sort keys, which share allocations.
+    sort_keys: BytesMut,
     unreadable: u32,
 }
 
@@ -126,16 +135,6 @@ pub struct Merged {
     pub last: Option<Bytes>,
 }
 
-/// The first items, in either order, of those that were added.
-#[derive(Debug)]
-struct FirstItems {
-    /// Each with the number of times that it was added with the first digest.
-    items: BTreeMap<Bytes, (Item, usize)>,
-    reverse: bool,
-    limit: usize,
-    is_cut: bool,
-}
-
 impl Query {
     /// Fails unless the group can have an item.
     pub fn check(&self) -> Result<(), NameError> {
@@ -150,11 +149,18 @@ impl Query {
     /// Returns the function that gives the address of an item in this query's list.
     pub fn addresses(&self) -> impl Fn(&Item) -> Address + '_ {
         let any = self.any_address();
-        move |Item { sort_key, .. }| {
-            let member = if self.by_score { ranking::Position::decode(sort_key).member } else { sort_key };
+        move |item| {
+            let member = if self.by_score { ranking::Position::decode(&item.sort_key).member } else { &item.sort_key };
             let key = item_key(&self.group, member);
-            Address { store_key: any.store_key.of_neighbor(&any.bucket, &key), bucket: any.bucket.clone(), key }
+            let store_key = item.store_key.unwrap_or_else(|| any.store_key.of_neighbor(&any.bucket, &key));
+            Address { store_key, bucket: any.bucket.clone(), key }
         }
+    }
+
+    /// The keys of the records of a list's items.
+    pub fn store_keys(&self, items: &[Item]) -> Vec<StoreKey> {
+        let address_of = self.addresses();
+        items.iter().map(|item| item.store_key.unwrap_or_else(|| address_of(item).store_key)).collect()
     }
 
     /// The address of an item that the group could have. All of them are in the same partition.
@@ -207,42 +213,47 @@ impl Item {
 impl Selection {
     /// `now` is the clock that decides which values have expired.
     pub fn new(query: Query, now: u64) -> Self {
-        let (stored_name, best) = (query.any_address().bucket, FirstItems::new(&query));
-        Self { query, stored_name, now, best, unreadable: 0 }
+        let (stored_name, best) = (query.any_address().bucket, FirstItems::new(query.reverse, query.limit));
+        Self { query, stored_name, now, best, sort_keys: BytesMut::new(), unreadable: 0 }
     }
 
     pub fn query(&self) -> &Query {
         &self.query
     }
 
-    /// Whether more items were offered than fit.
+    /// Whether more items were offered than fit. If they came out of order, that may show only after further ones.
     pub fn is_cut(&self) -> bool {
-        self.best.is_cut
+        self.best.is_cut()
     }
 
     /// Considers a stored record.
     pub fn offer(&mut self, store_key: &StoreKey, bytes: &[u8]) {
         match record::summary(store_key, bytes) {
-            Ok(summary) => self.offer_summary(summary),
+            Ok(summary) => self.offer_summary(store_key, summary),
             Err(_) => self.note_unreadable(),
         }
     }
 
     /// The same for a record that is already verified.
-    pub fn offer_summary(&mut self, summary: Summary<'_>) {
+    pub fn offer_summary(&mut self, store_key: &StoreKey, summary: Summary<'_>) {
         let is_of_group = summary.bucket == self.stored_name
             && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
         let is_wanted = self.query.with_dead || summary.live_at(self.now) > 0;
         if is_wanted && is_of_group {
-            self.offer_key(user_key(summary.bucket, summary.key));
+            self.offer_key(store_key, user_key(summary.bucket, summary.key));
         }
     }
 
     /// Considers an item that has a value.
-    pub fn offer_key(&mut self, sort_key: &[u8]) {
-        if self.query.contains(sort_key) && self.best.make_room(sort_key) {
-            self.best.add(Item::new(Bytes::copy_from_slice(sort_key)));
+    pub fn offer_key(&mut self, store_key: &StoreKey, sort_key: &[u8]) {
+        if !self.query.contains(sort_key) || !self.best.admits(sort_key) {
+            return;
         }
+        if self.sort_keys.capacity() < sort_key.len() {
+            self.sort_keys = BytesMut::with_capacity(SORT_KEYS_BYTES);
+        }
+        self.sort_keys.extend_from_slice(sort_key);
+        self.best.add(Item { store_key: Some(*store_key), ..Item::new(self.sort_keys.split().freeze()) });
     }
 
     /// Counts a record that can't be verified. Its names can't be trusted either, so it may be any item of the group.
@@ -251,25 +262,20 @@ impl Selection {
     }
 
     /// To be called when all records were offered. The items still have to be
-    /// [described](crate::coordinator::Coordinator::describe_item).
+    /// [described](crate::coordinator::ItemDescriber).
     pub fn finish(self) -> OwnerList {
-        OwnerList {
-            is_cut: self.best.is_cut,
-            unreadable: self.unreadable,
-            items: self.best.into_ordered(),
-            ..OwnerList::default()
-        }
+        let (items, is_cut) = self.best.finish();
+        let items = items.into_iter().map(|(item, _)| item).collect();
+        OwnerList { items, is_cut, unreadable: self.unreadable, ..OwnerList::default() }
     }
 }
 
 impl Merge {
     pub fn new(query: &Query) -> Self {
-        let mut best = FirstItems::new(query);
         // A member's score can change before the next round, which would then miss it. So every listed member is read.
         let members = query.by_score.then(BTreeMap::new);
-        if members.is_some() || bug::is_on(Bug::ListPassesCut) {
-            best.limit = usize::MAX;
-        }
+        let limit = if members.is_some() || bug::is_on(Bug::ListPassesCut) { usize::MAX } else { query.limit };
+        let best = FirstItems::new(query.reverse, limit);
         Self { best, horizon: None, lists: 0, with_dead: query.with_dead, members, skipped: None }
     }
 
@@ -279,7 +285,7 @@ impl Merge {
             return false;
         }
         if let Some(last) = list.items.last().filter(|_| list.is_cut)
-            && self.horizon.as_ref().is_none_or(|horizon| self.best.precedes(&last.sort_key, horizon))
+            && self.horizon.as_ref().is_none_or(|horizon| self.best.order()(&last.sort_key, horizon).is_lt())
         {
             self.horizon = Some(last.sort_key.clone());
         }
@@ -291,7 +297,7 @@ impl Merge {
                 let (first, lists) = members.entry(member).or_insert((item.sort_key, 0));
                 (item.sort_key, *lists) = (first.clone(), *lists + 1);
             }
-            if self.best.make_room(&item.sort_key) {
+            if self.best.admits(&item.sort_key) {
                 self.best.add(item);
             }
         }
@@ -300,71 +306,26 @@ impl Merge {
 
     /// To be called when as many lists count as the level needs.
     pub fn finish(mut self) -> Merged {
-        let is_cut = self.best.is_cut || self.horizon.is_some();
+        let order = self.best.order();
+        let (mut items, is_cut) = self.best.finish();
+        let is_cut = is_cut || self.horizon.is_some();
         // Beyond the horizon, an owner has items that it did not send, and that the others may lack.
         if let Some(horizon) = self.horizon.take_if(|_| self.members.is_none() && !bug::is_on(Bug::ListPassesCut)) {
-            let reverse = self.best.reverse;
-            self.best.items.retain(|key, _| if reverse { *key >= horizon } else { *key <= horizon });
+            items.truncate(items.partition_point(|(item, _)| order(&item.sort_key, &horizon).is_le()));
         }
         let last = match self.members {
             Some(_) => self.horizon,
-            None => self.best.last().filter(|_| is_cut).cloned(),
+            None => items.last().filter(|_| is_cut).map(|(item, _)| item.sort_key.clone()),
         };
-        self.best.items.retain(|_, (item, copies)| {
-            let is_agreed = item.digest != 0 && *copies >= self.lists;
+        let judge = |(mut item, copies): (Item, usize)| {
+            let is_agreed = item.digest != 0 && copies >= self.lists;
             item.result.take_if(|_| !is_agreed);
-            !(self.with_dead && is_agreed && item.siblings == 0)
-        });
-        let items = self.best.into_ordered();
+            let is_dead = self.with_dead && is_agreed && item.siblings == 0;
+            (!is_dead).then_some(item)
+        };
+        let items = items.into_iter().filter_map(judge).collect();
         let unanimous = self.members.into_iter().flatten().filter(|(_, (_, lists))| *lists == self.lists);
         Merged { items, unanimous: unanimous.map(|(member, _)| member).collect(), skipped: self.skipped, last }
-    }
-}
-
-impl FirstItems {
-    fn new(query: &Query) -> Self {
-        Self { items: BTreeMap::new(), reverse: query.reverse, limit: query.limit, is_cut: false }
-    }
-
-    fn precedes(&self, one: &[u8], other: &[u8]) -> bool {
-        if self.reverse { one > other } else { one < other }
-    }
-
-    fn last(&self) -> Option<&Bytes> {
-        if self.reverse { self.items.keys().next() } else { self.items.keys().next_back() }
-    }
-
-    /// Returns whether a sort key is among the first, and evicts the last item if it has to.
-    fn make_room(&mut self, sort_key: &[u8]) -> bool {
-        if self.items.len() < self.limit {
-            return true;
-        }
-        // Most keys of a large group end here, without a search.
-        if self.last().is_none_or(|last| self.precedes(last, sort_key)) {
-            self.is_cut = true;
-            return false;
-        }
-        if !self.items.contains_key(sort_key) {
-            self.is_cut = true;
-            drop(if self.reverse { self.items.pop_first() } else { self.items.pop_last() });
-        }
-        true
-    }
-
-    /// Of two owners' sizes of an item, those with more versions are kept.
-    fn add(&mut self, item: Item) {
-        let first = || (Item { digest: item.digest, ..Item::new(item.sort_key.clone()) }, 0);
-        let (known, copies) = self.items.entry(item.sort_key.clone()).or_insert_with(first);
-        *copies += usize::from(known.digest == item.digest);
-        known.result = known.result.take().or(item.result);
-        if known.siblings < item.siblings {
-            (known.siblings, known.value_bytes) = (item.siblings, item.value_bytes);
-        }
-    }
-
-    fn into_ordered(self) -> Vec<Item> {
-        let items = self.items.into_values().map(|(item, _)| item);
-        if self.reverse { items.rev().collect() } else { items.collect() }
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use dynamo::{
     group::{Item, PAGE_ITEMS_MAX, Query, ranking::Standing, skip::Skipped},
     layout::Level,
@@ -277,7 +277,9 @@ impl IntoFuture for List {
             let mut page = self.stored().await?;
             for item in &mut page.items {
                 let name = item.name();
-                (item.bucket, item.key) = (name.bucket.to_owned(), item.key.slice_ref(name.key));
+                let (bucket_bytes, group_bytes) = (name.bucket.len(), item.key.len() - name.key.len());
+                item.bucket.truncate(bucket_bytes);
+                item.key.advance(group_bytes);
             }
             Ok(page)
         })

@@ -2,6 +2,7 @@
 
 pub(super) mod digest_sample;
 pub(super) mod get;
+pub(super) mod listed;
 pub(super) mod local_get;
 pub(super) mod quorum_read;
 pub(super) mod silence;

@@ -63,12 +63,16 @@ pub(crate) fn read(address: &Address, bytes: &Bytes) -> Result<(Object, u128), R
     if is_of_address { Ok((object, digest)) } else { Err(RecordError::OtherKey) }
 }
 
-/// Decodes the versions that a get returns from the verified record of `address`. The object lacks its overwritten
-/// operations, so it must not be merged or stored.
-pub(crate) fn read_versions(address: &Address, bytes: &Bytes) -> Option<Object> {
+/// Decodes the versions that a get returns from a verified record. The object lacks its overwritten operations, so it
+/// must not be merged or stored.
+pub fn versions(bytes: &Bytes) -> Option<Object> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
-    let is_of_address = parts.bucket == address.bucket && parts.key == address.key;
-    read_object(&Parts { spent: &[], ..parts }, bytes).filter(|_| is_of_address)
+    read_object(&Parts { spent: &[], ..parts }, bytes)
+}
+
+/// Like [`versions`], but only for the record of `address`.
+pub(crate) fn read_versions(address: &Address, bytes: &Bytes) -> Option<Object> {
+    versions(bytes).filter(|_| names(bytes) == Some((&address.bucket, &address.key)))
 }
 
 /// Verifies a record and summarises it for a scan, without allocating.

@@ -11,6 +11,7 @@ use dynamo::{
 };
 
 use super::{
+    batch_buffer::{BatchBuffer, Span},
     bounded_data, check_limit, decode_optional_failure, decode_replies, encode_failure, encode_replies, invalid,
     list_length, malformed, strict_text, too_large,
 };
@@ -102,20 +103,27 @@ pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList
     let results = wire.get_results().map_err(|error| malformed("results", error))?;
     check_limit("results", items.len() as usize, results.len() as usize, "results")?;
     let mut results = decode_replies(results, results.len() as usize)?.into_iter();
-    let item = |item: wire::list_item::Reader<'_>| {
-        Ok(Item {
-            sort_key: bounded_data("items.sortKey", item.get_sort_key(), SORT_KEY_BYTES_MAX)?,
-            siblings: item.get_siblings(),
-            value_bytes: item.get_value_bytes(),
-            digest: u128::from(item.get_digest_high()) << 64 | u128::from(item.get_digest_low()),
-            result: results.next().map(Box::new),
-        })
+    let mut sort_keys = BatchBuffer::new(PAGE_ITEMS_MAX * SORT_KEY_BYTES_MAX, items.len() as usize);
+    let mut spans = Vec::with_capacity(items.len() as usize);
+    for item in items.iter() {
+        let sort_key = item.get_sort_key().map_err(|error| malformed("items.sortKey", error))?;
+        check_limit("items.sortKey", SORT_KEY_BYTES_MAX, sort_key.len(), "bytes")?;
+        spans.push(sort_keys.add(sort_key).expect("there is room for the longest keys"));
+    }
+    let sort_keys = sort_keys.finish();
+    let item = |(item, sort_key): (wire::list_item::Reader<'_>, Span)| Item {
+        sort_key: sort_keys.slice(sort_key),
+        store_key: None,
+        siblings: item.get_siblings(),
+        value_bytes: item.get_value_bytes(),
+        digest: u128::from(item.get_digest_high()) << 64 | u128::from(item.get_digest_low()),
+        result: results.next().map(Box::new),
     };
     let last = bounded_data("lastSkipped", wire.get_last_skipped(), KEY_BYTES_MAX)?;
     let skipped = Skipped { count: wire.get_skipped(), checksum: wire.get_skipped_checksum(), last };
     Ok(OwnerList {
         skipped: wire.get_has_skipped().then_some(skipped),
-        items: items.iter().map(item).collect::<Result<_, Failure>>()?,
+        items: items.iter().zip(spans).map(item).collect(),
         is_cut: wire.get_is_cut(),
         unreadable: wire.get_unreadable(),
         standing: wire.get_is_ranked().then(|| Standing { members: wire.get_members(), ahead: wire.get_ahead() }),

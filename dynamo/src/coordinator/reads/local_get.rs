@@ -3,18 +3,15 @@
 //! Every unusual case, including every error, is declined. The driver then submits the get as an
 //! [`Input`](crate::coordinator::Input), whose path also repairs.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::vec::Vec;
 use core::iter;
-
-use bytes::Bytes;
 
 use super::get;
 use crate::{
     bug::{self, Bug},
     coordinator::{Coordinator, call::Ask, consistency::ResolvedConsistency, route::Route, start, state::Shared},
-    group::{Detail, Item},
     hlc,
-    layout::{ConflictRule, NodeIndex, View},
+    layout::{ConflictRule, NodeIndex},
     operation::{Action, Address, Operation, Receipt, Reply},
     quorum::ReplicaIndex,
     record,
@@ -101,39 +98,6 @@ impl Coordinator {
     pub fn note_overdue_confirmation(&mut self, now: Tick, peer: NodeIndex, waited_ms: u64) {
         self.shared.silences.check(peer, now, waited_ms);
         self.shared.confirmations_resume = now.after(PAUSE_MS);
-    }
-
-    /// Fills in an item of this node's list from its verified record. The result has no receipt; the client builds that. `view`
-    /// is the replica's view. While the partition is moving, the item has no digest, and clients read it with a get.
-    pub fn describe_item(
-        &self,
-        item: &mut Item,
-        address: &Address,
-        record: &Bytes,
-        view: Option<View>,
-        detail: Detail,
-        now: u64,
-    ) {
-        let Ok(summary) = record::summary_of_verified(record) else { return };
-        item.siblings = u16::try_from(summary.live_at(now)).unwrap_or(u16::MAX);
-        item.value_bytes = summary.value_bytes;
-        let (shared, layout) = (&self.shared, self.shared.layout());
-        let settled = layout.settled_view(layout.partition(&address.store_key.id()));
-        let rule = start::bucket_properties(address, shared).conflict_rule;
-        // A delete that a majority has accepted was chosen.
-        let is_strong = layout.is_strong(address.name().bucket);
-        if view != Some(settled) || is_strong && (item.siblings > 0 || !record::is_accepted(record)) {
-            return;
-        }
-        item.digest = summary.digest;
-        if detail != Detail::Digest
-            && !is_strong
-            && let Some(object) = record::read_versions(address, record)
-        {
-            let context = token::seal_object(&shared.config.token_key, &address.store_key, &object);
-            let outcome = get::show(&object, rule, now, detail == Detail::Versions, context);
-            item.result = Some(Box::new(Reply { outcome, receipt: Receipt::default() }));
-        }
     }
 
     /// The reply to a get, unless the read failed. The store must have verified the record's checksum.

@@ -261,7 +261,8 @@ fn a_list_has_results_only_once_the_replica_has_finished_its_move() {
     let record = record_of(&written(1, "v"));
     for (lo, hi) in [(3, 3), (3, 4), (4, 4), (5, 5)] {
         let (mut item, view) = (Item::new(Bytes::new()), View { prefix: 0, bits: 0, lo, hi });
-        desk.coordinator.describe_item(&mut item, &address(), &record, Some(view), Detail::Values, 0);
+        let describer = desk.coordinator.item_describer(&address(), Some(view), 0);
+        describer.describe(&mut item, &address().store_key, &record, Detail::Values);
         assert_eq!((item.digest != 0, item.result.is_some()), (lo == 4, lo == 4), "{view:?}");
     }
 }

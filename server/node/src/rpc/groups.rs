@@ -11,7 +11,7 @@ use dynamo::{
     hlc,
     ident::StoreKey,
     layout::{ConflictRule, View},
-    operation::{Address, ErrorCode, Failure},
+    operation::{ErrorCode, Failure},
     record,
     replica::ReplicaReply,
     tick::Tick,
@@ -40,14 +40,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// data rather than wait for a stalled disk.
 const COMMIT_POLLS_MAX: usize = 50;
 
-/// Returns a page from this node's replica, and the addresses of its items. Records in `index_wait` how long it has waited for a ranking's index to be
+/// Returns a page from this node's replica. Records in `index_wait` how long it has waited for a ranking's index to be
 /// built.
 pub(super) async fn owner_list(
     driver: &Driver,
     header: &RequestHeader,
     query: &Query,
     index_wait: &Cell<Duration>,
-) -> Result<(OwnerList, Vec<Address>), Failure> {
+) -> Result<OwnerList, Failure> {
     let (deadline, any) = (driver.deadline(header.budget_ms), query.any_address().store_key);
     check_owner_of(driver, header.epoch, &any)?;
     driver.node.membership.clock.check_undisputed()?;
@@ -56,10 +56,10 @@ pub(super) async fn owner_list(
         false if query.skip > 0 && is_settled(driver, &any) => skip(driver, query, deadline).await?,
         false => by_key(driver, query, deadline).await?,
     };
-    let (addresses, mut done, mut bytes) = (Vec::from_iter(list.items.iter().map(query.addresses())), 0, 0);
+    let (keys, mut done, mut bytes) = (query.store_keys(&list.items), 0, 0);
     loop {
-        let is_prefetched = prefetch_items(driver, addresses[done..].iter().map(|address| address.store_key)).await?;
-        if describe(driver, query, (&mut list, &addresses), &mut done, &mut bytes, is_prefetched)? {
+        let is_prefetched = prefetch_items(driver, keys[done..].iter().copied()).await?;
+        if describe(driver, query, (&mut list, &keys), &mut done, &mut bytes, is_prefetched)? {
             break;
         }
         check_deadline(driver, deadline)?;
@@ -67,7 +67,7 @@ pub(super) async fn owner_list(
     }
     // The partition may have been handed off and removed meanwhile.
     check_owner_of(driver, header.epoch, &any)?;
-    Ok((list, addresses))
+    Ok(list)
 }
 
 /// Whether a query only serves to compare this replica with that of another owner. A client asks one owner for the
@@ -100,16 +100,14 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
     let OwnerList { items, is_cut, mut unreadable, .. } =
         by_key(driver, &Query { limit: query.skip, ..query.clone() }, deadline).await?;
     let rule = driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule;
-    let (mut skipped, mut items) = (Skipped::default(), items.into_iter());
-    let address_of = query.addresses();
+    let (mut skipped, keys) = (Skipped::default(), query.store_keys(&items));
+    let mut items = items.into_iter().zip(keys.iter().copied());
     loop {
-        prefetch_items(driver, items.as_slice().iter().take(CHUNK_RECORDS).map(|item| address_of(item).store_key))
-            .await?;
+        prefetch_items(driver, keys[keys.len() - items.len()..].iter().take(CHUNK_RECORDS).copied()).await?;
         let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
-        for item in items.by_ref().take(CHUNK_RECORDS) {
-            let key = address_of(&item).store_key;
+        for (item, key) in items.by_ref().take(CHUNK_RECORDS) {
             let record = match snapshot.record(key) {
-                ReplicaReply::Record(record) => record::decode(&key, &record).ok().map(|record| record.object),
+                ReplicaReply::Record(record) => record::versions(&record),
                 ReplicaReply::Absent => Some(Object::new()),
                 ReplicaReply::Failed(failure) => return Err(failure),
                 _ => None,
@@ -199,36 +197,31 @@ async fn prefetch_items(driver: &Driver, keys: impl Iterator<Item = StoreKey>) -
 fn describe(
     driver: &Driver,
     query: &Query,
-    (list, addresses): (&mut OwnerList, &[Address]),
+    (list, keys): (&mut OwnerList, &[StoreKey]),
     done: &mut usize,
     bytes: &mut usize,
     is_prefetched: bool,
 ) -> Result<bool, Failure> {
-    let view = own_view(driver, &query.any_address().store_key);
-    let (mut snapshot, now, pause_at) = (driver.node.store.snapshot().noting_reads(), now(), *bytes + CHUNK_BYTES);
+    let any = query.any_address();
+    let describer = driver.item_describer(&any, own_view(driver, &any.store_key), now());
+    let detail = if driver.node.membership.regions.is_closed() { Detail::Digest } else { query.detail };
+    let (mut snapshot, pause_at) = (driver.node.store.snapshot().noting_reads(), *bytes + CHUNK_BYTES);
     while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
-        let address = &addresses[*done];
-        if !is_prefetched && driver.node.store.is_cold(&address.store_key) {
+        let key = keys[*done];
+        if !is_prefetched && driver.node.store.is_cold(&key) {
             break;
         }
-        match snapshot.record(address.store_key) {
+        match snapshot.record(key) {
             ReplicaReply::Record(record) => {
                 *bytes += record.len();
-                let is_full = query.detail == Detail::Values && *bytes > VALUES_BYTES_MAX;
-                driver.describe_item(
-                    item,
-                    address,
-                    &record,
-                    view,
-                    if is_full { Detail::Digest } else { query.detail },
-                    now,
-                );
+                let is_full = detail == Detail::Values && *bytes > VALUES_BYTES_MAX;
+                describer.describe(item, &key, &record, if is_full { Detail::Digest } else { detail });
             }
             ReplicaReply::Absent => {}
             ReplicaReply::Failed(failure) => return Err(failure),
             _ => {
                 list.unreadable += 1;
-                report_damage(driver, address.store_key);
+                report_damage(driver, key);
             }
         }
         *done += 1;

@@ -164,8 +164,8 @@ impl Kv {
             let admitted = self.intake.quota.admit(1)?.for_client();
             Ok((super::groups::owner_list(arrival.driver, header, query, &read.index_wait).await?, admitted))
         };
-        let ((mut list, addresses), _admitted) =
-            self.intake.read_range(&read, serve, |((list, _), _)| list.items.len()).await?;
+        let (mut list, _admitted) = self.intake.read_range(&read, serve, |(list, _)| list.items.len()).await?;
+        let addresses = list.items.iter().take_while(|item| item.result.is_some()).map(query.addresses()).collect();
         let places = list.items.iter_mut().map(|item| &mut item.result).take_while(|result| result.is_some());
         self.admit_results(places.collect(), addresses, query.detail != Detail::Values).await;
         Ok(list)

@@ -38,14 +38,15 @@ pub(super) async fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Resul
     driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
     let (view, now) = (view.filter(|view| own_view() == Some(*view)), hlc::clock_of(wall_ms()));
     let (mut addresses, mut bytes_left) = (Vec::new(), scan.limit as usize * VALUE_BYTES_PER_KEY);
+    let with_values = scan.with_values && !driver.node.membership.regions.is_closed();
     let describe = |key: &mut ScanKey, store_key, record: &Bytes| {
         if view.is_none() {
             return;
         }
-        let detail = if scan.with_values && record.len() <= bytes_left { Detail::Values } else { Detail::Digest };
+        let detail = if with_values && record.len() <= bytes_left { Detail::Values } else { Detail::Digest };
         let (mut item, address) =
             (Item::default(), Address { store_key, bucket: key.bucket.clone(), key: key.key.clone() });
-        driver.describe_item(&mut item, &address, record, view, detail, now);
+        driver.item_describer(&address, view, now).describe(&mut item, &store_key, record, detail);
         if item.result.is_some() {
             bytes_left -= record.len();
             addresses.push(address);

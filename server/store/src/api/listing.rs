@@ -96,9 +96,9 @@ impl GroupWalk {
                 None
             }
         };
-        let chunk = snapshot.scan_summaries(bits, GROUP_BITS, after, |summary| {
+        let chunk = snapshot.scan_summaries(bits, GROUP_BITS, after, |store_key, summary| {
             self.visited += 1;
-            self.selection.offer_summary(summary);
+            self.selection.offer_summary(store_key, summary);
         })?;
         chunk.unreadable.iter().for_each(|_| self.selection.note_unreadable());
         self.unreadable.extend(chunk.unreadable);
@@ -154,10 +154,10 @@ impl IndexWalk {
                     self.expired.1 += 1;
                 }
                 Some(entry) if entry.is_expired(now) => {}
-                Some(entry) if entry.sort_key.is_empty() => selection.offer_key(&key[prefix.len()..]),
+                Some(entry) if entry.sort_key.is_empty() => selection.offer_key(&entry.store_key, &key[prefix.len()..]),
                 Some(entry) => {
                     key[..prefix.len() + CUT_BYTES].clone_into(&mut self.tie);
-                    selection.offer_key(entry.sort_key);
+                    selection.offer_key(&entry.store_key, entry.sort_key);
                 }
             }
             *visited += 1;

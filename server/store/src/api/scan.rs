@@ -80,10 +80,10 @@ impl Snapshot<'_> {
         prefix: u32,
         bits: u8,
         after: Option<StoreKey>,
-        mut visit: impl FnMut(Summary<'_>),
+        mut visit: impl FnMut(&StoreKey, Summary<'_>),
     ) -> Result<VisitedChunk, ScanError> {
         self.visit(prefix, bits, after, SCAN_BYTES_MAX, Access::Mapped, |key, bytes| {
-            visit(record::summary(key, bytes)?);
+            visit(key, record::summary(key, bytes)?);
             Ok(())
         })
     }

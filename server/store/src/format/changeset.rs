@@ -46,14 +46,15 @@ impl Changeset {
         self.find(table).into_iter().flat_map(Entries::iter)
     }
 
-    /// The first changed entry from a key on.
-    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &NewValue)> {
-        self.find(table)?.next(from)
-    }
-
-    /// The last changed entry before a key.
-    pub(crate) fn previous(&self, table: &str, key: &[u8]) -> Option<(&Key, &NewValue)> {
-        self.find(table)?.previous(key)
+    /// The changes of one table from a bound on, or in reverse those that it leaves out.
+    pub(crate) fn walk(
+        &self,
+        table: &str,
+        from: Bound<&[u8]>,
+        is_forward: bool,
+    ) -> impl Iterator<Item = (Key, NewValue)> + use<'_> {
+        let entries = self.find(table).map(|entries| entries.walk(from, is_forward));
+        entries.into_iter().flatten().map(|(key, changed)| (key.clone(), changed.clone()))
     }
 
     /// Applies a later changeset on top of this one.
@@ -163,9 +164,9 @@ mod tests {
         changes.extend(later);
         assert_eq!(changes.get("one", &[2, 1]), Some(&None));
         assert_eq!(changes.get("one", &[3, 1]), None);
-        let (key, value) = changes.next("one", Bound::Excluded(&[2, 1])).unwrap();
+        let (key, value) = changes.walk("one", Bound::Excluded(&[2, 1]), true).next().unwrap();
         assert_eq!((&key[..], value.as_deref()), (&[2, 2][..], Some(&b"new"[..])));
-        assert_eq!(changes.next("one", Bound::Included(&[49])), None);
-        assert_eq!(changes.next("three", Bound::Unbounded), None);
+        assert_eq!(changes.walk("one", Bound::Included(&[49]), true).next(), None);
+        assert_eq!(changes.walk("three", Bound::Unbounded, true).next(), None);
     }
 }

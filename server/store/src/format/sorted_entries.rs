@@ -2,7 +2,7 @@
 //! key order. An ordered tree of this size would cost a CPU cache miss at each level, and every write makes several
 //! lookups.
 
-use std::ops::Bound;
+use std::{iter, ops::Bound};
 
 use hashbrown::{HashTable, hash_table::Entry};
 use xxhash_rust::xxh3::xxh3_64;
@@ -62,8 +62,8 @@ impl Entries {
         None
     }
 
-    /// The first entry from a key on.
-    pub(super) fn next(&self, from: Bound<&[u8]>) -> Option<(&Key, &NewValue)> {
+    /// The entries from a bound on, or in reverse those that it leaves out. It searches each run only once.
+    pub(super) fn walk(&self, from: Bound<&[u8]>, is_forward: bool) -> impl Iterator<Item = (&Key, &NewValue)> + use<'_> {
         let from = from.map(Key::from);
         let is_before = |place: &RunEntry| match &from {
             Bound::Included(from) | Bound::Excluded(from) if place.head != from.head => place.head < from.head,
@@ -71,15 +71,18 @@ impl Entries {
             Bound::Excluded(from) => self.chunks.get(place.number).0 <= *from,
             Bound::Unbounded => false,
         };
-        let firsts = self.runs.iter().filter_map(|run| run.get(run.partition_point(is_before)));
-        firsts.min_by(|left, right| self.chunks.order(left, right)).map(|place| self.chunks.pair(place))
-    }
-
-    /// The last entry before a key.
-    pub(super) fn previous(&self, key: &[u8]) -> Option<(&Key, &NewValue)> {
-        let is_before = |place: &RunEntry| self.chunks.get(place.number).0[..] < *key;
-        let lasts = self.runs.iter().filter_map(|run| run[..run.partition_point(is_before)].last());
-        lasts.max_by(|left, right| self.chunks.order(left, right)).map(|place| self.chunks.pair(place))
+        let parts = self.runs.iter().map(|run| run.split_at(run.partition_point(is_before)));
+        let mut rests: Vec<&[RunEntry]> = parts.map(|(before, after)| if is_forward { after } else { before }).collect();
+        iter::from_fn(move || {
+            let rests = rests.iter_mut().filter(|rest| !rest.is_empty());
+            let place = match is_forward {
+                true => rests.min_by(|left, right| self.chunks.order(&left[0], &right[0]))?.split_off_first(),
+                false => rests
+                    .max_by(|left, right| self.chunks.order(&left[left.len() - 1], &right[right.len() - 1]))?
+                    .split_off_last(),
+            };
+            place.map(|place| self.chunks.pair(place))
+        })
     }
 
     /// All entries, in any order.
@@ -190,8 +193,10 @@ mod tests {
             let from = key(&mut random);
             assert_eq!(entries.get(&from), model.get(&from));
             for from in [Bound::Included(&from), Bound::Excluded(&from), Bound::Unbounded] {
-                let expected = model.range::<Key, _>((from, Bound::Unbounded)).next();
-                assert_eq!(entries.next(from.map(|from| &from[..])), expected);
+                let after = || model.range::<Key, _>((from, Bound::Unbounded));
+                let walk = |is_forward| entries.walk(from.map(|from| &from[..]), is_forward).take(20);
+                assert!(walk(true).eq(after().take(20)));
+                assert!(walk(false).eq(model.iter().rev().skip(after().count()).take(20)));
             }
         }
         assert!(entries.sorted().eq(model.iter()) && entries.len() == model.len());

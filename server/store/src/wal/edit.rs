@@ -49,9 +49,7 @@ impl<'e, T: Journalled> Edit<'e, T> {
 
     /// Visits entries in the order of their keys, from a key on, until `visit` stops.
     pub(crate) fn walk(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<(), ReadError> {
-        let next =
-            |from: Bound<&[u8]>| self.changes.next(table, from).map(|(key, changed)| (key.clone(), changed.clone()));
-        self.committed.walk_below(table, from, next, visit)
+        self.committed.walk_below(table, from, self.changes.walk(table, Bound::Included(from), true), visit)
     }
 
     /// Deletes all entries from one key to another.

@@ -6,6 +6,7 @@
 //! tables *afterwards*. In the other order it would miss what a checkpoint moves in between.
 
 use std::{
+    iter,
     ops::{Bound, ControlFlow},
     sync::Arc,
 };
@@ -23,6 +24,10 @@ use crate::{
     },
     lmdb::{cursor::Visit, schema::RECORDS},
 };
+
+/// How many changes a walk fetches at first, and at most. The writer waits while they are fetched.
+const WALKED_FIRST: usize = 4;
+const WALKED_MAX: usize = 64;
 
 /// The overlays of an LMDB environment and, for a shard, the record cache in front of them.
 ///
@@ -174,22 +179,15 @@ impl Layers {
         get(&self.active).or_else(|| self.frozen.as_deref().and_then(get))
     }
 
-    /// The first changed entry from a key on.
-    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(Key, NewValue)> {
-        let next = |overlay: &Overlay| {
-            let found = |(key, changed): (&Key, &NewValue)| (key.clone(), changed.clone());
-            overlay.read(|changes| changes.next(table, from).map(found))
-        };
-        first_of(next(&self.active), self.frozen.as_deref().and_then(next))
-    }
-
-    /// The last changed entry before a key.
-    pub(crate) fn previous(&self, table: &str, key: &[u8]) -> Option<(Key, NewValue)> {
-        let found = |(key, changed): (&Key, &NewValue)| (key.clone(), changed.clone());
-        let overlays = self.frozen.iter().chain([&self.active]);
-        let lasts = overlays.filter_map(|overlay| overlay.read(|changes| changes.previous(table, key).map(found)));
-        // Of equal keys, this takes the later.
-        lasts.max_by(|left, right| left.0.cmp(&right.0))
+    /// The changed entries of a table from a bound on, or in reverse those that it leaves out.
+    pub(crate) fn walk(
+        &self,
+        table: &'static str,
+        from: Bound<&[u8]>,
+        is_forward: bool,
+    ) -> impl Iterator<Item = (Key, NewValue)> + use<'_> {
+        let frozen = self.frozen.as_deref().map(|frozen| frozen.walk(table, from, is_forward));
+        overlaid(self.active.walk(table, from, is_forward), frozen.into_iter().flatten(), is_forward)
     }
 }
 
@@ -201,28 +199,56 @@ impl Overlay {
     fn write<R>(&self, write: impl FnOnce(&mut Changeset) -> R) -> R {
         write(&mut self.0.write())
     }
-}
 
-/// The entry with the lower key. Of two with the same key, the one that was changed later.
-pub(crate) fn first_of(later: Option<(Key, NewValue)>, earlier: Option<(Key, NewValue)>) -> Option<(Key, NewValue)> {
-    match (later, earlier) {
-        (Some(later), Some(earlier)) => Some(if earlier.0 < later.0 { earlier } else { later }),
-        (later, earlier) => later.or(earlier),
+    /// Holds the lock only while it fetches the next few changes, more each time: many readers want just one.
+    fn walk(
+        &self,
+        table: &'static str,
+        from: Bound<&[u8]>,
+        is_forward: bool,
+    ) -> impl Iterator<Item = (Key, NewValue)> + use<'_> {
+        let first = (from.map(Key::from), WALKED_FIRST);
+        let fetch = move |(from, count): (Bound<Key>, usize)| {
+            let from = from.as_ref().map(|key| &key[..]);
+            let fetched: Vec<_> = self.read(|changes| changes.walk(table, from, is_forward).take(count).collect());
+            let beyond = if is_forward { Bound::Excluded } else { Bound::Included };
+            let next = fetched.get(count - 1).map(|(last, _)| (beyond(last.clone()), (4 * count).min(WALKED_MAX)));
+            (fetched, next)
+        };
+        let mut next = Some(first);
+        let batches = iter::from_fn(move || {
+            let fetched;
+            (fetched, next) = fetch(next.take()?);
+            Some(fetched)
+        });
+        batches.flatten()
     }
 }
 
-/// Visits the entries of a table in the order of their keys, from `from` on, until `visit` stops: those that `walk`
-/// visits, with the changes that `next` finds from a key on. Returns whether it reached the end.
+/// Merges two walks in the same direction. Of two entries with the same key, it takes the one that was changed later.
+pub(crate) fn overlaid(
+    later: impl Iterator<Item = (Key, NewValue)>,
+    earlier: impl Iterator<Item = (Key, NewValue)>,
+    is_forward: bool,
+) -> impl Iterator<Item = (Key, NewValue)> {
+    let (mut later, mut earlier) = (later.peekable(), earlier.peekable());
+    iter::from_fn(move || {
+        let Some((key, _)) = later.peek() else { return earlier.next() };
+        let first = earlier.next_if(|(other, _)| if is_forward { other <= key } else { other >= key });
+        first.filter(|(other, _)| other != key).or_else(|| later.next())
+    })
+}
+
+/// Visits the entries of a table in the order of their keys, until `visit` stops: those that `walk` visits, with the
+/// `changes` of the same range. Returns whether it reached the end.
 pub(crate) fn merge<E>(
-    next: impl Fn(Bound<&[u8]>) -> Option<(Key, NewValue)>,
-    from: Option<&[u8]>,
+    changes: impl Iterator<Item = (Key, NewValue)>,
     walk: impl FnOnce(&mut Visit<'_>) -> Result<bool, E>,
     visit: &mut Visit<'_>,
 ) -> Result<bool, E> {
-    let mut upcoming = next(from.map_or(Bound::Unbounded, Bound::Included));
+    let mut changes = changes.peekable();
     let is_end = walk(&mut |key, value| {
-        while let Some((changed_key, changed)) = upcoming.take_if(|(changed_key, _)| &changed_key[..] <= key) {
-            upcoming = next(Bound::Excluded(&changed_key));
+        while let Some((changed_key, changed)) = changes.next_if(|(changed_key, _)| &changed_key[..] <= key) {
             if let Some(value) = changed {
                 visit(&changed_key, &value)?;
             }
@@ -232,14 +258,5 @@ pub(crate) fn merge<E>(
         }
         visit(key, value)
     })?;
-    if !is_end {
-        return Ok(false);
-    }
-    while let Some((key, changed)) = upcoming {
-        upcoming = next(Bound::Excluded(&key));
-        if changed.is_some_and(|value| visit(&key, &value).is_break()) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    Ok(is_end && changes.all(|(key, changed)| changed.is_none_or(|value| visit(&key, &value).is_continue())))
 }

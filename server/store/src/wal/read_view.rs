@@ -4,6 +4,7 @@
 use std::{
     borrow::Cow,
     cell::Cell,
+    iter,
     ops::{Bound, ControlFlow, Deref},
     sync::{Arc, atomic::Ordering},
 };
@@ -11,7 +12,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    overlay::{Layers, first_of, merge},
+    overlay::{Layers, merge, overlaid},
     shared_tables::SharedTables,
 };
 use crate::{
@@ -146,19 +147,19 @@ impl<'t, T: Journalled> View<'t, T> {
 
     /// Visits entries in the order of their keys, from a key on, until `visit` stops.
     pub(crate) fn walk(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<(), ReadError> {
-        self.walk_below(table, from, |_| None, visit)
+        self.walk_below(table, from, iter::empty(), visit)
     }
 
-    /// Like `walk`, but overlays later changes. `next` returns the first such change from a key on.
+    /// Like `walk`, but overlays the `later` changes from that key on.
     pub(crate) fn walk_below(
         &self,
         table: &'static str,
         from: &[u8],
-        next: impl Fn(Bound<&[u8]>) -> Option<(Key, NewValue)>,
+        later: impl Iterator<Item = (Key, NewValue)>,
         visit: &mut Visit<'_>,
     ) -> Result<(), ReadError> {
-        let next = |from: Bound<&[u8]>| first_of(next(from), self.layers.next(table, from));
-        merge::<PageError>(next, Some(from), |visit| packing::walk(&self.pages, table, Some(from), visit), visit)?;
+        let changes = overlaid(later, self.layers.walk(table, Bound::Included(from), true), true);
+        merge::<PageError>(changes, |visit| packing::walk(&self.pages, table, Some(from), visit), visit)?;
         Ok(())
     }
 
@@ -182,19 +183,16 @@ impl<'t, T: Journalled> View<'t, T> {
             has_met_damage.set(true);
             Ok(self.layers.get(table, key).is_some())
         };
-        let beyond = |key: &[u8], bound: Bound<()>| match is_forward {
-            true => self.layers.next(table, bound.map(|()| key)),
-            false => self.layers.previous(table, key),
-        };
+        let mut changes = self.layers.walk(table, Bound::Included(from), is_forward);
         let [before, after] = self.pages.seek(table, from)?.neighbours()?;
         let mut is_intact = verify(&before)? && verify(&after)?;
-        let (mut stored, mut changed) = (if is_forward { after } else { before }, beyond(from, Bound::Included(())));
+        let (mut stored, mut changed) = (if is_forward { after } else { before }, changes.next());
         while is_intact {
             let key = stored.as_ref().map(Cursor::key).transpose()?.flatten();
             let is_next = |own: &[u8]| key.is_none_or(|key| if is_forward { own <= key } else { own >= key });
             let (flow, has_passed) = match (changed.take_if(|(own, _)| is_next(own)), &stored) {
                 (Some((own, value)), _) => {
-                    changed = beyond(&own, Bound::Excluded(()));
+                    changed = changes.next();
                     (visit(&own, value.as_deref()), key == Some(&own[..]))
                 }
                 // The change that replaces this damaged entry was committed after the walk looked for changes.
@@ -253,7 +251,7 @@ impl PagesView<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<bool, PageError> {
         let walk = |visit: &mut Visit<'_>| packing::walk(&self.pages, table, from, visit);
-        merge(|from| self.layers.next(table, from), from, walk, visit)
+        merge(self.layers.walk(table, from.map_or(Bound::Unbounded, Bound::Included), true), walk, visit)
     }
 
     /// Visits all entries of a table until `visit` stops. Fails if the file has more or fewer than it has counted.
@@ -266,7 +264,7 @@ impl PagesView<'_> {
                 visit(key, value)
             })
         };
-        if merge(|from| self.layers.next(table, from), None, walk, visit)? && found != tree.entries {
+        if merge(self.layers.walk(table, Bound::Unbounded, true), walk, visit)? && found != tree.entries {
             return Err(PageError::Content("a table has more or fewer entries than it should"));
         }
         Ok(())

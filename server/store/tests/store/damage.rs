@@ -279,7 +279,7 @@ fn a_scan_of_summaries_visits_every_sound_record_and_names_the_damaged_one() {
     assert!(is_stored(&Worker::new(&store).one(put(&name(KEYS), "v"))));
     let (mut visited, mut unreadable, mut after) = (Vec::new(), Vec::new(), None);
     loop {
-        let chunk = store.snapshot().scan_summaries(0, 0, after, |summary| {
+        let chunk = store.snapshot().scan_summaries(0, 0, after, |_, summary| {
             visited.push(String::from_utf8_lossy(summary.key).into_owned());
         });
         let chunk = chunk.unwrap();

@@ -136,10 +136,10 @@ impl World {
             selection.offer(store_key, record);
         }
         let mut list = selection.finish();
-        for item in &mut list.items {
-            let address = query.addresses()(item);
-            if let Some(record) = state.disk.records.get(&address.store_key) {
-                process.coordinator.describe_item(item, &address, record, view, query.detail, hlc::clock_of(wall_ms));
+        let describer = process.coordinator.item_describer(&query.any_address(), view, hlc::clock_of(wall_ms));
+        for (store_key, item) in query.store_keys(&list.items).iter().zip(&mut list.items) {
+            if let Some(record) = state.disk.records.get(store_key) {
+                describer.describe(item, store_key, record, query.detail);
             }
         }
         layout.has_same_owners_at(partition, epoch).then_some(list)

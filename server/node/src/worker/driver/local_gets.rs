@@ -7,11 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use dynamo::{
     command::Command,
-    coordinator::{Input, LocalGet, RequestId},
-    group::{Detail, Item},
+    coordinator::{Input, ItemDescriber, LocalGet, RequestId},
     layout::{NodeIndex, View},
     operation::{Action, Address, Failure, Reply},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
@@ -31,17 +29,8 @@ pub(super) struct LocalGets {
 }
 
 impl Driver {
-    pub(crate) fn describe_item(
-        &self,
-        item: &mut Item,
-        address: &Address,
-        record: &Bytes,
-        view: Option<View>,
-        detail: Detail,
-        now: u64,
-    ) {
-        let detail = if self.node.membership.regions.is_closed() { Detail::Digest } else { detail };
-        self.state.borrow().coordinator.describe_item(item, address, record, view, detail, now);
+    pub(crate) fn item_describer(&self, any: &Address, view: Option<View>, now: u64) -> ItemDescriber {
+        self.state.borrow().coordinator.item_describer(any, view, now)
     }
 
     /// Reads a whole batch; `None` if any operation must take the ordinary path.
