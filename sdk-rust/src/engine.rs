@@ -22,6 +22,7 @@ mod order;
 mod overload;
 mod paced;
 mod pipeline;
+mod refill;
 pub(crate) mod region;
 mod send_queue;
 mod silence;
@@ -513,7 +514,7 @@ impl Engine {
         }
         let queue = &self.links[link.0].queues[traffic];
         if self.links[link.0].is_up() && !queue.gathered.is_empty() {
-            let at = if now < queue.refill_until { queue.refill_until } else { queue.last_sent + traffic.gather_max() };
+            let at = queue.refill.next_end(now).unwrap_or(queue.last_sent + traffic.gather_max());
             self.mark_dirty(link);
             // After that time, only a completed call can make the queue send.
             if at > now {
@@ -532,17 +533,18 @@ impl Engine {
         let is_traced = next.is_some_and(|entry| entry.submission.trace.is_some());
         let worth_a_call =
             is_traced || queue.gathered.len() >= BATCH_WANTED || queue.gathered_bytes >= BATCH_BYTES_WANTED;
-        // The callers of a few reads in flight may write next, and would then wait for two flushes.
-        let reads = link.queues[Traffic::Reads].window.used;
-        let awaits_more =
-            now < queue.refill_until && (queue.gathered.len().div_ceil(4)..=4 * queue.gathered.len()).contains(&reads);
+        let reads = &link.queues[Traffic::Reads];
+        let is_free = match traffic == Traffic::Writes && !is_distant {
+            true => queue.has_free_write_call(now, reads.window.used + reads.gathered.len()),
+            false => queue.has_free_call(),
+        };
         link.is_up()
             && !link.is_outdated
             && has_room
             // The circuit breaker needs calls to notice a frozen node.
             && (!queue.window.is_full() || now >= queue.last_sent.max(queue.last_answered) + self.attempt_timeout() / 2)
             && queue.calls < traffic.calls_max(link.calls_max)
-            && (queue.has_free_call(traffic == Traffic::Writes && !is_distant) && !awaits_more || worth_a_call || waited_enough())
+            && (is_free || worth_a_call || waited_enough())
     }
 
     /// Sends one call with the operations that wait in a queue.

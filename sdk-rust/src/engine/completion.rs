@@ -17,6 +17,7 @@ use super::{
     link::{LinkId, average},
     order::Place,
     paced::PACED_FOR,
+    refill::Refill,
     send_queue::Traffic,
     table::{Entry, OperationTicket, Stage},
     updates::Turn,
@@ -29,9 +30,6 @@ use crate::{
 
 /// The maximum time for which the client avoids a node that asks it to back off.
 const AVOID_MAX: Duration = Duration::from_secs(1);
-
-/// The next batch of writes waits for reads for a quarter of the time that the last one took, and at most this long.
-const REFILL_MAX: Duration = Duration::from_millis(1);
 
 /// Maximum number of nodes that an error message lists.
 const ASKED_MAX: usize = 5;
@@ -400,8 +398,9 @@ impl Engine {
         };
         if call.traffic == Traffic::Writes {
             observe(&mut target.write_latency_micros);
-            if call.tickets.len() > 1 {
-                target.queues[call.traffic].refill_until = now + (latency.unwrap_or_default() / 4).min(REFILL_MAX);
+            let queue = &mut target.queues[call.traffic];
+            if call.tickets.len() + queue.gathered.len() > 1 {
+                queue.refill = Refill::after(now, latency.unwrap_or_default());
             }
         }
         target.call_answered(now, call.traffic);

@@ -14,6 +14,7 @@ use std::{
 use super::{
     Engine,
     overload::Window,
+    refill::{BUSY_READS_MIN, Refill},
     table::{Entry, OperationTicket},
 };
 use crate::routing::Kind;
@@ -56,8 +57,7 @@ pub(super) struct SendQueue {
     pub(super) last_sent: Instant,
     /// Whether the newest call has ended. Any call that is still in flight is then slow for a reason of its own.
     pub(super) has_newest_ended: bool,
-    /// After a batch of writes has completed: until when the next may wait for reads whose callers may write next.
-    pub(super) refill_until: Instant,
+    pub(super) refill: Refill,
     /// When a call from this queue was last answered, or the connection opened.
     pub(super) last_answered: Instant,
 }
@@ -95,10 +95,17 @@ impl Traffic {
 
 impl SendQueue {
     /// Whether a call may leave however few operations it has. With two in flight, the node works on one while the
-    /// client handles the other's replies. If it `shares_flushes`, the next batch gains more by waiting for the last.
-    pub(super) fn has_free_call(&self, shares_flushes: bool) -> bool {
-        let follows_batch = shares_flushes && self.window.used > 1 && self.large_bytes == 0 && !self.has_newest_ended;
-        self.calls < if follows_batch { 1 } else { 2 }
+    /// client handles the other's replies.
+    pub(super) fn has_free_call(&self) -> bool {
+        self.calls < 2
+    }
+
+    /// The same for writes to a nearby node, which has this many of the client's `reads`. Each call costs flushes, so
+    /// the next batch gains more by waiting for the last.
+    pub(super) fn has_free_write_call(&self, now: Instant, reads: usize) -> bool {
+        let is_busy = self.window.used > 1 || reads >= BUSY_READS_MIN;
+        let follows_batch = self.calls > 0 && is_busy && self.large_bytes == 0 && !self.has_newest_ended;
+        self.has_free_call() && !follows_batch && !self.refill.awaits_more(now, self.gathered.len(), reads)
     }
 }
 
@@ -112,7 +119,7 @@ impl SendQueues {
             window: Window::new(now),
             last_sent: now,
             has_newest_ended: false,
-            refill_until: now,
+            refill: Refill::after(now, Duration::ZERO),
             last_answered: now,
         }))
     }

@@ -57,3 +57,27 @@ fn after_a_slow_batch_writes_wait_a_millisecond_for_the_callers_of_reads() {
     bench.pass(1);
     assert_eq!(sizes(&bench), [8, 1, 2]);
 }
+
+#[test]
+fn beside_many_reads_writes_gather_for_two_milliseconds_but_a_lone_one_leaves_at_once() {
+    let writes = |bench: &Bench| -> Vec<usize> {
+        let calls = bench.sent.iter().filter(|(_, operations)| operations[0].action.is_write());
+        calls.map(|(_, operations)| operations.len()).collect()
+    };
+    for (batch, expected) in [(1, [vec![1, 1], vec![1, 1], vec![1, 1]]), (2, [vec![2], vec![2], vec![2, 2]])] {
+        let mut bench = with_batch(batch);
+        bench.pass(2);
+        for at in 0..16 {
+            bench.submit(&format!("read-{at}"), Action::Get { without_values: false }, 1000);
+        }
+        bench.settle();
+        bench.answer(0, &stored());
+        bench.put("a", 1000);
+        assert_eq!(writes(&bench), expected[0]);
+        bench.pass(1);
+        bench.put("b", 1000);
+        assert_eq!(writes(&bench), expected[1]);
+        bench.pass(1);
+        assert_eq!(writes(&bench), expected[2]);
+    }
+}
