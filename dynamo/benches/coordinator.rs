@@ -149,7 +149,7 @@ fn put(name: &str, nodes: u16, bytes: usize) {
         retried: false,
         clock: 1,
         siblings: 1,
-        seen: Some(object.seen()),
+        is_sole: true,
         is_held: false,
         retained: None,
     };

@@ -7,9 +7,11 @@
 //! dot is an *actor* ID and a counter, and the replica switches to new actors at every process start, after an aborted
 //! batch that used them, and at any sign that it has lost data.
 
-use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
+use hashbrown::HashMap;
+use rustc_hash::FxBuildHasher;
 
 use crate::{
     crdt::retention::{Retained, Retention},
@@ -304,8 +306,8 @@ pub struct Minted {
     pub clock: u64,
     /// How many live versions a read would return.
     pub siblings: u16,
-    /// The context for the reply; `None` if the version has siblings.
-    pub seen: Option<ReadContext>,
+    /// Whether the version has no siblings, so that the reply may carry the record's context.
+    pub is_sole: bool,
     /// Whether the record must not leave this node before its commit, because it has the state of a counter, set or map.
     pub is_held: bool,
     /// Only for an update of a busy counter, set or map.
@@ -330,10 +332,6 @@ impl Minted {
     pub(crate) fn kind(&self, tag: Option<OpTag>) -> MergeKind {
         let newest = || record::origin(&self.record, None).and_then(|(op_id, _)| OpTag::of(op_id));
         tag.filter(|_| self.retried && newest() != tag).map_or(MergeKind::Write, MergeKind::Retry)
-    }
-
-    pub fn is_sole(&self) -> bool {
-        self.seen.is_some()
     }
 }
 
@@ -387,13 +385,17 @@ impl From<Refusal> for ReplicaReply {
 /// A partition: the number of its prefix bits, and the prefix.
 pub(crate) type PartitionId = (u8, u32);
 
+/// Every write looks its partition up several times. The hash function has no seed, so the simulator stays
+/// deterministic.
+type ByPartition<T> = HashMap<PartitionId, T, FxBuildHasher>;
+
 /// The replica of one store shard. Its state is in [`Rows`]; only its current actors are in memory alone.
 #[derive(Debug)]
 pub struct Replica {
     actors: Actors,
     /// Rows as committed, or as the open batch has changed them. Only the writer thread writes rows, so they need not
     /// be read again for every batch.
-    partitions: BTreeMap<PartitionId, PartitionRow>,
+    partitions: ByPartition<PartitionRow>,
     limits: Limits,
     /// Of the operation that is being applied.
     report: MergeReport,
@@ -403,7 +405,7 @@ impl Replica {
     /// A replica for one shard. `nonce` is randomness drawn for this process start and this shard alone; new actors are
     /// derived from it.
     pub fn new(nonce: Nonce, limits: Limits) -> Self {
-        Self { actors: Actors::new(nonce), partitions: BTreeMap::new(), limits, report: MergeReport::default() }
+        Self { actors: Actors::new(nonce), partitions: ByPartition::default(), limits, report: MergeReport::default() }
     }
 
     /// Starts a batch in a new write transaction.

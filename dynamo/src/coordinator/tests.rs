@@ -94,7 +94,7 @@ fn minted(object: &Object, is_sole: bool) -> Minted {
         retried: false,
         clock: newest.clock,
         siblings: object.versions.len() as u16,
-        seen: is_sole.then(|| object.seen()),
+        is_sole,
         is_held: false,
         retained: None,
     }

@@ -2,9 +2,7 @@
 //! module keeps the current actor and last dot of each partition. The state is in memory only, because an actor is
 //! never used after the process that created it has exited.
 
-use alloc::collections::BTreeMap;
-
-use super::{PartitionId, Replica};
+use super::{ByPartition, PartitionId, Replica};
 use crate::{
     bug::{self, Bug},
     version::{Actor, CausalContext, Dot},
@@ -25,7 +23,7 @@ pub(crate) struct Actors {
     nonce: Nonce,
     /// The number of actors created so far, which makes each one distinct.
     taken: u64,
-    current: BTreeMap<PartitionId, Dot>,
+    current: ByPartition<Dot>,
     pub(super) writer_salt: u64,
 }
 
@@ -38,7 +36,7 @@ impl Replica {
 
 impl Actors {
     pub(crate) fn new(nonce: Nonce) -> Self {
-        Self { nonce, taken: 0, current: BTreeMap::new(), writer_salt: 0 }
+        Self { nonce, taken: 0, current: ByPartition::default(), writer_salt: 0 }
     }
 
     pub(crate) fn last(&self, partition: PartitionId) -> Option<Dot> {

@@ -10,12 +10,12 @@
 //! 3. Any sign that versions of the current actor were lost also retires it, before it creates another.
 //! 4. Only then is anything written. The record and the metadata row change together.
 
-use alloc::collections::{BTreeSet, btree_map::Entry};
-
 use bytes::Bytes;
+use hashbrown::hash_map::Entry;
 
 use super::{
     MergeKind, PartitionId, PartitionRow, Refusal, Replica, ReplicaReply, Rows, WriteOperation,
+    batch::ChangedPartitions,
     merge::{Source, StoredRecord},
     read::{check_bits, check_place, check_view, is_behind, other_bits, unknown},
 };
@@ -32,7 +32,7 @@ pub(super) struct Work<'w, R> {
     pub(super) replica: &'w mut Replica,
     pub(super) rows: &'w mut R,
     /// The partitions that the transaction changed; [`super::batch`] discards them from memory if it is not committed.
-    pub(super) changed: &'w mut BTreeSet<PartitionId>,
+    pub(super) changed: &'w mut ChangedPartitions,
     pub(super) partition: PartitionId,
     pub(super) store_key: StoreKey,
 }
@@ -49,7 +49,7 @@ impl Replica {
         &mut self,
         rows: &mut R,
         operation: WriteOperation,
-        changed: &mut BTreeSet<PartitionId>,
+        changed: &mut ChangedPartitions,
     ) -> Result<ReplicaReply, R::Error> {
         let (view, store_key) = match &operation {
             WriteOperation::Merge { view, store_key, .. }
@@ -102,7 +102,7 @@ impl Replica {
         rows: &mut R,
         view: &View,
         store_key: &StoreKey,
-        changed: &mut BTreeSet<PartitionId>,
+        changed: &mut ChangedPartitions,
     ) -> Result<Result<PartitionId, Refusal>, R::Error> {
         if let Err(refusal) = check_place(store_key, view) {
             return Ok(Err(refusal));

@@ -5,7 +5,7 @@
 //! may already have reached peers, although the transaction was aborted here. If the actor kept counting, its next
 //! version's context would cover the version that this replica has lost, and so delete it on the peers.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::vec::Vec;
 use core::mem;
 
 use super::{MergeReport, Minted, PartitionCounts, PartitionId, Replica, ReplicaReply, Rows, WriteOperation};
@@ -27,7 +27,12 @@ pub struct StagedBatch<'r> {
 
 impl<'r> WriteBatch<'r> {
     pub(super) fn new(replica: &'r mut Replica) -> Self {
-        Self { guard: Guard { replica, changed: BTreeSet::new() }, outcomes: Vec::new() }
+        Self { guard: Guard { replica, changed: ChangedPartitions::default() }, outcomes: Vec::new() }
+    }
+
+    /// Makes room for the outcomes of this many more operations.
+    pub fn reserve(&mut self, operations: usize) {
+        self.outcomes.reserve(operations);
     }
 
     /// Applies one operation. A minted version is returned so that it can be sent to peers during the local commit;
@@ -64,7 +69,10 @@ impl<'r> WriteBatch<'r> {
 
     /// Writes the rows of the changed partitions. The transaction is then ready to be committed.
     pub fn stage<R: Rows>(mut self, rows: &mut R) -> Result<StagedBatch<'r>, R::Error> {
-        for partition in &self.guard.changed {
+        let changed = &mut self.guard.changed.0;
+        changed.sort_unstable();
+        changed.dedup();
+        for partition in changed {
             if let Some(row) = self.guard.replica.partitions.get(partition) {
                 rows.put_partition(row)?;
             }
@@ -82,7 +90,7 @@ impl StagedBatch<'_> {
 
     /// Like [`Self::committed`], for a driver that keeps a log for watches.
     pub fn committed_with_reports(mut self) -> Vec<(ReplicaReply, MergeReport)> {
-        self.guard.changed.clear();
+        self.guard.changed.0.clear();
         mem::take(&mut self.outcomes)
     }
 }
@@ -92,12 +100,24 @@ impl StagedBatch<'_> {
 pub(super) struct Guard<'r> {
     pub(super) replica: &'r mut Replica,
     /// The partitions whose rows the transaction changes, including all in which it minted.
-    pub(super) changed: BTreeSet<PartitionId>,
+    pub(super) changed: ChangedPartitions,
+}
+
+/// A partition may occur several times, but rarely does: a store applies its operations in the order of their keys.
+#[derive(Debug, Default)]
+pub(super) struct ChangedPartitions(Vec<PartitionId>);
+
+impl ChangedPartitions {
+    pub(super) fn insert(&mut self, partition: PartitionId) {
+        if self.0.last() != Some(&partition) {
+            self.0.push(partition);
+        }
+    }
 }
 
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
-        for partition in &self.changed {
+        for partition in &self.changed.0 {
             self.replica.actors.retire(*partition);
             self.replica.partitions.remove(partition);
         }

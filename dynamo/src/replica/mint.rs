@@ -347,7 +347,7 @@ impl Minted {
             retried: false,
             clock: version.map_or(highest, |version| version.clock),
             siblings: u16::try_from(shown.count()).unwrap_or(u16::MAX),
-            seen: is_sole.then(|| object.seen()),
+            is_sole,
             is_held: object.has_state(),
             retained: None,
         }

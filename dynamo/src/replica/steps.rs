@@ -2,10 +2,9 @@
 //! the partition's metadata row, and is durable before other nodes may rely on it. The row's fields only advance, so
 //! every step is idempotent.
 
-use alloc::collections::BTreeSet;
-
 use super::{
     MoveOperation, PartitionId, PartitionRow, RecordOutline, Refusal, Replica, ReplicaReply, Rows,
+    batch::ChangedPartitions,
     read::{check_bits, check_place},
 };
 use crate::{
@@ -38,7 +37,7 @@ impl Replica {
         &mut self,
         rows: &mut R,
         operation: MoveOperation,
-        changed: &mut BTreeSet<PartitionId>,
+        changed: &mut ChangedPartitions,
     ) -> Result<ReplicaReply, R::Error> {
         let view = *operation.view();
         let partition = match self.partition_of(rows, &view)? {
@@ -91,7 +90,7 @@ impl Replica {
         partition: PartitionId,
         view: &View,
         records_max: u32,
-        changed: &mut BTreeSet<PartitionId>,
+        changed: &mut ChangedPartitions,
     ) -> Result<ReplicaReply, R::Error> {
         let Some(before) = self.row(rows, partition)?.copied() else {
             return Ok(ReplicaReply::Failed(super::read::unknown()));

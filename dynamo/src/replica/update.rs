@@ -117,8 +117,16 @@ pub(super) fn mint(
         // The state has ended since the touch read it. A new version would look like a delete.
         object.touch(now, write.expires);
         let record = Bytes::from(record::encode(address, &object));
-        let minted =
-            Minted { record, dot: None, retried: true, clock, siblings: 0, seen: None, is_held: true, retained: None };
+        let minted = Minted {
+            record,
+            dot: None,
+            retried: true,
+            clock,
+            siblings: 0,
+            is_sole: false,
+            is_held: true,
+            retained: None,
+        };
         return Ok(MintOutcome::New { object, minted });
     }
     let bytes_max = STATE_BYTES_MAX.min(limits.value_bytes_max);
@@ -162,14 +170,14 @@ pub(super) fn mint(
     object.add(version);
     object.settle();
     object.forget(Memory { pins_max: limits.memory.pins_max, ..Memory::DEFAULT });
-    let (record, seen) = (Bytes::from(record::encode(address, &object)), Some(object.seen()));
+    let record = Bytes::from(record::encode(address, &object));
     let minted = Minted {
         record,
         dot: Some(dot),
         retried: false,
         clock,
         siblings,
-        seen,
+        is_sole: true,
         is_held: !bug::is_on(Bug::UpdateSentBeforeCommit),
         retained: (retained != Retained::default()).then(|| Box::new(retained)),
     };

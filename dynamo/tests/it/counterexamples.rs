@@ -27,8 +27,8 @@ use dynamo::{
 };
 
 use crate::support::node::{
-    Node, address, delete, key_and_node, key_and_two_nodes, merge, mint, named, put, put_beside, put_over, shown,
-    value, view, write,
+    Node, address, context_of, delete, key_and_node, key_and_two_nodes, merge, mint, named, put, put_beside, put_over,
+    shown, value, view, write,
 };
 
 /// Whether a scenario runs with its rule or without.
@@ -59,7 +59,7 @@ fn a_puts_reply_has_a_context_only_for_a_sole_live_version() {
         let reply = node.mint(put_beside(&address, "b"));
         assert_eq!(reply.siblings, 2);
         let given = match rule {
-            Rule::Kept => reply.seen,
+            Rule::Kept => context_of(&reply),
             Rule::Removed => Some(seen_in(&reply, &address)),
         };
         let next = match given {
@@ -299,7 +299,7 @@ fn the_duplicate_of_a_deleted_version_does_not_come_back() {
         let (address, mut node, mut cut_off) = key_and_two_nodes();
         let first = node.mint(named(put(&address, "a"), 1));
         let duplicate = cut_off.mint(named(put(&address, "a"), 1));
-        let basis = MintBasis::Context(first.seen.unwrap());
+        let basis = MintBasis::Context(context_of(&first).unwrap());
         node.mint(named(mint(&address, write(Content::Tombstone, basis)), 2));
         match rule {
             Rule::Kept => {

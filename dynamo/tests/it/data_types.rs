@@ -57,7 +57,7 @@ fn plain_writes_remove_what_they_have_seen_under_every_conflict_rule() {
     for writes in 1..=3 {
         let (address, mut a, mut b) = counted(0);
         for write in [delete(&address), put(&address, "plain"), delete(&address)].into_iter().skip(3 - writes) {
-            assert!(b.mint(write).is_sole());
+            assert!(b.mint(write).is_sole);
         }
         a.mint(add(&address, 1, 200, 0));
         let object = merged(a.object(&address), &b.object(&address));

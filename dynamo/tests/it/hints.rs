@@ -101,7 +101,7 @@ fn a_fallback_mints_on_all_it_keeps_of_the_key() {
     node.apply(keep(A, &address, &object(1, 1, "a")));
     node.apply(keep(B, &address, &object(2, 1, "b")));
     let minted = node.mint(put(A, &address, "c", MintBasis::Local));
-    assert!(minted.is_sole(), "it replaces what it knows");
+    assert!(minted.is_sole, "it replaces what it knows");
     assert_eq!(node.disk.hints[&name(A, &address)], minted.record);
     let other = record::decode_of(&address, &node.disk.hints[&name(B, &address)]).unwrap();
     assert_eq!(other.versions.len(), 1, "what is kept for others stays as it is");

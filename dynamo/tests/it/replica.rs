@@ -20,8 +20,8 @@ use dynamo::{
 };
 
 use crate::support::node::{
-    Node, address, delete, key_and_node, key_and_two_nodes, merge, mint, named, put, put_beside, put_over, shown,
-    value, view, write,
+    Node, address, context_of, delete, key_and_node, key_and_two_nodes, merge, mint, named, put, put_beside, put_over,
+    shown, value, view, write,
 };
 
 fn refused(outcome: ReplicaReply) -> ErrorCode {
@@ -266,7 +266,7 @@ fn a_clients_context_that_knows_more_of_the_actor_ends_it() {
     let first = node.mint(put(&address, "1"));
     let dot = first.dot.unwrap();
     // What it minted itself is no sign of anything.
-    let second = node.mint(put_over(&address, "2", &first.seen.unwrap())).dot.unwrap();
+    let second = node.mint(put_over(&address, "2", &context_of(&first).unwrap())).dot.unwrap();
     assert_eq!(second.actor, dot.actor);
     let context: CausalContext = [Dot { seq: 9, ..dot }].into_iter().collect();
     let third = node.mint(put_over(&address, "3", &ReadContext { context, spent: vec![], guard: None })).dot.unwrap();
@@ -293,21 +293,21 @@ fn a_peers_record_that_knows_more_of_the_actor_ends_it() {
 fn a_put_replaces_what_is_held_nothing_or_what_was_read() {
     let (address, mut node) = key_and_node();
     let first = node.mint(put(&address, "a"));
-    let seen = first.seen.unwrap();
+    let seen = context_of(&first).unwrap();
     let second = node.mint(put_beside(&address, "b"));
-    assert_eq!((second.siblings, second.seen), (2, None));
+    assert_eq!((second.siblings, context_of(&second)), (2, None));
     let third = node.mint(put_over(&address, "c", &seen));
     assert_eq!(shown(&node.object(&address)), ["b", "c"]);
-    assert_eq!((third.siblings, third.seen), (2, None));
+    assert_eq!((third.siblings, context_of(&third)), (2, None));
     let fourth = node.mint(put(&address, "d"));
     assert_eq!(shown(&node.object(&address)), ["d"]);
-    assert!(fourth.is_sole());
-    let delete = mint(&address, write(Content::Tombstone, MintBasis::Context(fourth.seen.unwrap())));
+    assert!(fourth.is_sole);
+    let delete = mint(&address, write(Content::Tombstone, MintBasis::Context(context_of(&fourth).unwrap())));
     let deleted = node.mint(delete);
     assert_eq!((deleted.siblings, shown(&node.object(&address)).len()), (0, 0));
-    assert!(deleted.is_sole());
+    assert!(deleted.is_sole);
     assert_eq!(node.row(&address).deleted, 1);
-    assert!(node.mint(put_beside(&address, "e")).is_sole(), "a tombstone beside it is no sibling");
+    assert!(node.mint(put_beside(&address, "e")).is_sole, "a tombstone beside it is no sibling");
     assert_eq!((node.row(&address).deleted, node.row(&address).records), (0, 1));
 }
 
@@ -319,7 +319,7 @@ fn an_expired_sibling_still_keeps_a_put_from_its_context() {
         node.mint(mint(&address, expiring));
         node.apply(WriteOperation::Strip { view: view(&address), store_key: address.store_key, clock });
         let second = node.mint(put_beside(&address, "b"));
-        assert_eq!((second.siblings, second.seen), (1, None), "stripped at {clock}");
+        assert_eq!((second.siblings, context_of(&second)), (1, None), "stripped at {clock}");
     }
 }
 
@@ -347,10 +347,10 @@ fn a_retry_mints_nothing_and_returns_what_stands() {
     let again = node.mint(named(put(&address, "a"), 1));
     assert!(again.retried && !first.retried);
     assert_eq!((again.dot, again.clock, &again.record), (first.dot, first.clock, &first.record));
-    assert_eq!(again.seen, first.seen);
+    assert_eq!(context_of(&again), context_of(&first));
     node.mint(named(put_beside(&address, "b"), 2));
     let later = node.mint(named(put(&address, "a"), 1));
-    assert_eq!((later.dot, later.siblings, later.seen), (first.dot, 2, None));
+    assert_eq!((later.dot, later.siblings, context_of(&later)), (first.dot, 2, None));
     assert_eq!(Some(later.record), node.record(&address));
 }
 
@@ -360,7 +360,7 @@ fn a_retry_of_an_overwritten_write_mints_nothing() {
     node.mint(named(put(&address, "a"), 1));
     node.mint(named(put(&address, "b"), 2));
     let again = node.mint(named(put(&address, "a"), 1));
-    assert_eq!((again.retried, again.dot, again.seen), (true, None, None));
+    assert_eq!((again.retried, again.dot, context_of(&again)), (true, None, None));
     assert_eq!(shown(&node.object(&address)), ["b"]);
     // A delete that is retried after another client's write must not delete that write.
     let delete = named(delete(&address), 3);
@@ -406,7 +406,7 @@ fn a_retry_on_two_coordinators_is_shown_once() {
     here.merge(&address, &duplicate.record);
     assert_eq!(here.object(&address).versions.len(), 2);
     let again = here.mint(named(put(&address, "a"), 1));
-    assert_eq!((again.siblings, again.is_sole()), (1, true));
+    assert_eq!((again.siblings, again.is_sole), (1, true));
 }
 
 // ---- limits

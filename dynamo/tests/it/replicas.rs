@@ -20,7 +20,7 @@ use dynamo::{
 };
 use proptest::{collection::vec, prelude::*, sample::Index};
 
-use crate::support::node::{Node, address, merge, mint, value, view};
+use crate::support::node::{Node, address, context_of, merge, mint, value, view};
 
 const NODES: usize = 3;
 
@@ -246,7 +246,7 @@ impl World {
         if let Some(minting) = minted.dot.and_then(|dot| self.mintings.get_mut(&dot)) {
             minting.durable_at.insert(node);
         }
-        if let Some(seen) = minted.seen {
+        if let Some(seen) = context_of(&minted) {
             let object = record::decode_of(&self.keys[key], &minted.record).unwrap();
             let ours = object.versions.iter().find(|version| Some(version.dot) == minted.dot).unwrap();
             let is_ours = |dot| dot == ours.dot || self.fingerprint(dot) == ours.fingerprint();

@@ -225,3 +225,8 @@ pub(crate) fn shown(object: &Object) -> Vec<String> {
     texts.sort();
     texts
 }
+
+/// The context that a coordinator returns for a write; `None` if the version has siblings.
+pub(crate) fn context_of(minted: &Minted) -> Option<ReadContext> {
+    minted.is_sole.then(|| record::versions(&minted.record).unwrap().seen())
+}

@@ -737,8 +737,17 @@ fn the_retry_of_a_demoted_delete_is_sent_with_a_notice() {
     let tag = OpTag::of(object.versions[0].op_id).unwrap();
     let kind = |object: &Object| {
         let (record, Version { dot, clock, .. }) = (record_of(object), object.versions[0].clone());
-        Minted { record, dot: Some(dot), retried: true, clock, siblings: 0, seen: None, is_held: false, retained: None }
-            .kind(Some(tag))
+        Minted {
+            record,
+            dot: Some(dot),
+            retried: true,
+            clock,
+            siblings: 0,
+            is_sole: false,
+            is_held: false,
+            retained: None,
+        }
+        .kind(Some(tag))
     };
     assert_eq!(kind(object), MergeKind::Write);
     object.demote(hlc::clock_of(WALL_MS + 1));

@@ -368,9 +368,9 @@ impl WriteStage {
             self.checkpoint = retained.checkpoint;
         }
         self.spares = shared.spare_owners(state, self.tally.quorums().need());
+        let seal = |object| token::seal_object(&shared.config.token_key, &state.operation.address.store_key, &object);
+        let context = minted.is_sole.then(|| record::versions(&minted.record).map(seal)).flatten();
         self.send_out(minted.record, state, shared);
-        let context =
-            minted.seen.map(|seen| token::seal(&shared.config.token_key, &state.operation.address.store_key, &seen));
         self.version = Some(MintedVersion { dot: minted.dot, clock: minted.clock, siblings: minted.siblings, context });
     }
 

@@ -491,6 +491,7 @@ impl Driver {
 
     /// Executes effects, or collects them for the end of this round.
     fn execute_effects(&self, now: Tick, state: &mut State, effects: &mut Vec<Effect>) {
+        let share = effects.len().div_ceil(state.submissions.len());
         for effect in effects.drain(..) {
             match effect {
                 Effect::LocalRead { call, operation } if operation.action == ReplicaAction::ReadHint => {
@@ -503,7 +504,11 @@ impl Driver {
                 Effect::LocalWrite { call: Some(call), operation } => {
                     let shard = self.node.store.shard_of(&operation.store_key());
                     self.trace_write(state, call);
-                    state.submissions[shard].push(Submission { token: Some(call.0), operation });
+                    let submissions = &mut state.submissions[shard];
+                    if submissions.is_empty() {
+                        submissions.reserve_exact(share);
+                    }
+                    submissions.push(Submission { token: Some(call.0), operation });
                 }
                 Effect::LocalWrite { call: None, operation } => self.replica_requests.repair(operation),
                 Effect::LocalHint { call, operation } => {

@@ -166,9 +166,13 @@ impl ReplicaRequests {
         let (mut reads, mut hints, mut behind) = ((Vec::new(), Vec::new()), Vec::new(), Vec::new());
         let mut submissions: Vec<Vec<Submission>> =
             (0..self.node.store.identity().shards).map(|_| Vec::new()).collect();
+        let share = operations.len().div_ceil(submissions.len());
         let mut submit = |ticket: Ticket, operation: WriteOperation| {
-            submissions[self.node.store.shard_of(&operation.store_key())]
-                .push(Submission { token: Some(ticket.0), operation });
+            let submissions = &mut submissions[self.node.store.shard_of(&operation.store_key())];
+            if submissions.is_empty() {
+                submissions.reserve_exact(share);
+            }
+            submissions.push(Submission { token: Some(ticket.0), operation });
         };
         for (ticket, operation) in operations {
             match operation {

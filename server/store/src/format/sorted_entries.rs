@@ -63,7 +63,11 @@ impl Entries {
     }
 
     /// The entries from a bound on, or in reverse those that it leaves out. It searches each run only once.
-    pub(super) fn walk(&self, from: Bound<&[u8]>, is_forward: bool) -> impl Iterator<Item = (&Key, &NewValue)> + use<'_> {
+    pub(super) fn walk(
+        &self,
+        from: Bound<&[u8]>,
+        is_forward: bool,
+    ) -> impl Iterator<Item = (&Key, &NewValue)> + use<'_> {
         let from = from.map(Key::from);
         let is_before = |place: &RunEntry| match &from {
             Bound::Included(from) | Bound::Excluded(from) if place.head != from.head => place.head < from.head,
@@ -72,7 +76,8 @@ impl Entries {
             Bound::Unbounded => false,
         };
         let parts = self.runs.iter().map(|run| run.split_at(run.partition_point(is_before)));
-        let mut rests: Vec<&[RunEntry]> = parts.map(|(before, after)| if is_forward { after } else { before }).collect();
+        let mut rests: Vec<&[RunEntry]> =
+            parts.map(|(before, after)| if is_forward { after } else { before }).collect();
         iter::from_fn(move || {
             let rests = rests.iter_mut().filter(|rest| !rest.is_empty());
             let place = match is_forward {

@@ -9,8 +9,8 @@ use dynamo::{
     replica::{MintBasis, Write},
 };
 
-/// Number of entries at which stale ones are removed in bulk: twice what a full queue needs.
-const ENTRIES_MAX: usize = 32_768;
+/// Number of stale entries that are not worth removing. With so few, the map stays in the CPU's cache.
+const STALE_MIN: usize = 1_024;
 
 /// Maps each pipeline (a client and a key) to the number of its latest batch, which the writer may have dequeued since.
 #[derive(Default)]
@@ -29,9 +29,9 @@ impl Pipelines {
         self.0.entry(pipeline).or_insert(new)
     }
 
-    /// Removes all entries except those of the `queued` batches, if the map has grown large.
-    pub(super) fn trim(&mut self, queued: impl Iterator<Item = u64>) {
-        if self.0.len() >= ENTRIES_MAX {
+    /// Removes all entries except those of the `queued` batches, if they far outnumber the queued `writes`.
+    pub(super) fn trim(&mut self, queued: impl Iterator<Item = u64>, writes: usize) {
+        if self.0.len() >= 2 * writes + STALE_MIN {
             let mut queued: Vec<u64> = queued.collect();
             queued.sort_unstable();
             self.0.retain(|_, batch| queued.binary_search(batch).is_ok());

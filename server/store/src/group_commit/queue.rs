@@ -88,7 +88,7 @@ pub struct Rejected<O = WriteOperation> {
     pub submissions: Vec<Submission<O>>,
 }
 
-pub(crate) trait Payload {
+pub(crate) trait Payload: Clone {
     /// The bytes of its data: what it takes in memory, and approximately what it writes.
     fn payload_bytes(&self) -> usize;
 
@@ -265,28 +265,24 @@ impl<O: Payload> State<O> {
     /// Moves the puts of a new batch that continue a pipeline into the batch where that is queued.
     fn join_pipelines(&mut self, new: &mut Batch<O>) {
         let short = self.short.iter().filter_map(|job| if let Job::Writes(batch) = job { Some(batch) } else { None });
-        self.pipelines.trim(short.chain(&self.long).map(|batch| batch.number));
-        let rest = Vec::with_capacity(new.submissions.len());
-        for submission in std::mem::replace(&mut new.submissions, rest) {
+        self.pipelines.trim(short.chain(&self.long).map(|batch| batch.number), self.writes);
+        new.submissions.retain(|submission| {
             let number = submission.operation.pipeline().map(|it| self.pipelines.batch(it, new.number));
-            if let Some(number) = number.filter(|number| **number != new.number) {
-                let short = self.short.iter_mut().filter_map(|job| match job {
-                    Job::Writes(it) if it.submissions.len() < JOINED_WRITES_MAX && it.bytes < JOINED_BYTES_MAX => {
-                        Some(it)
-                    }
-                    _ => None,
-                });
-                let queued = short.chain(&mut self.long).find(|batch| batch.number == *number);
-                if let Some(queued) = queued.filter(|batch| Arc::ptr_eq(&batch.completions, &new.completions)) {
-                    let bytes = bytes_of(std::slice::from_ref(&submission));
-                    (queued.bytes, new.bytes) = (queued.bytes + bytes, new.bytes - bytes);
-                    queued.submissions.push(submission);
-                    continue;
-                }
+            let Some(number) = number.filter(|number| **number != new.number) else { return true };
+            let short = self.short.iter_mut().filter_map(|job| match job {
+                Job::Writes(it) if it.submissions.len() < JOINED_WRITES_MAX && it.bytes < JOINED_BYTES_MAX => Some(it),
+                _ => None,
+            });
+            let queued = short.chain(&mut self.long).find(|batch| batch.number == *number);
+            let Some(queued) = queued.filter(|batch| Arc::ptr_eq(&batch.completions, &new.completions)) else {
                 *number = new.number;
-            }
-            new.submissions.push(submission);
-        }
+                return true;
+            };
+            let bytes = bytes_of(std::slice::from_ref(submission));
+            (queued.bytes, new.bytes) = (queued.bytes + bytes, new.bytes - bytes);
+            queued.submissions.push(submission.clone());
+            false
+        });
     }
 
     /// Adds the first writes of long batches to a group, as far as they fit. Returns whether there were any.

@@ -123,8 +123,10 @@ impl<'e> ShardRows<'e> {
         })
     }
 
-    /// Fetches records that will be read in this order, which is that of the first bits of their keys.
+    /// Prepares for writes of records that will be read in this order, which is that of the first bits of their keys.
     pub(super) fn prefetch(&mut self, keys: &[StoreKey]) {
+        self.changes.reserve(keys.len());
+        self.changed.reserve(keys.len());
         self.fetched = self.shard.tables.overlays.prefetch(keys).into();
         let mut cached = self.fetched.iter().map(|(key, _)| key).peekable();
         self.uncached = keys.iter().filter(|key| cached.next_if_eq(key).is_none()).copied().collect();

@@ -97,7 +97,7 @@ impl Writer {
     /// at a time and with the ballast released if necessary; the others are refused.
     pub(super) fn commit_deletes(&mut self, replies: &mut GroupReplies, operations: Vec<NumberedOperation>) {
         replies.forget_minted();
-        let (deletes, others): (Vec<_>, Vec<_>) =
+        let (mut deletes, others): (Vec<_>, Vec<_>) =
             operations.into_iter().partition(|(_, operation)| is_admitted(Pressure::Hard, operation));
         let refused = if replies.has_shown() { error::full_after_sending() } else { error::full() };
         if !others.is_empty() {
@@ -111,6 +111,7 @@ impl Writer {
         for (number, _) in others {
             replies.end(number, ReplicaReply::Failed(refused.clone()));
         }
+        deletes.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
         for some in deletes.chunks(DELETES_AT_ONCE) {
             let mut ended = self.commit(replies, some, Pressure::Hard);
             if matches!(ended, Err(AbortReason::Full)) && self.ballast.release() {
@@ -153,7 +154,7 @@ impl Writer {
         self.gauge(&usage);
         self.fitting = usage.writes_max().div_ceil(self.entries_per_write());
         let pressure = usage.pressure().max(least);
-        let (admitted, refused): (Vec<_>, Vec<_>) =
+        let (mut admitted, refused): (Vec<_>, Vec<_>) =
             operations.iter().partition(|(_, operation)| is_admitted(pressure, operation));
         for (number, _) in refused {
             replies.end(*number, ReplicaReply::Failed(error::full()));
@@ -161,6 +162,8 @@ impl Writer {
         if admitted.is_empty() {
             return Ok(());
         }
+        // Neighboring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.
+        admitted.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
         let is_delete = admitted.iter().all(|(_, operation)| is_admitted(Pressure::Hard, operation));
         let records: u64 = admitted.iter().map(|(_, operation)| writes_of(operation)).sum();
         self.group_bytes = admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum();
@@ -183,6 +186,7 @@ impl Writer {
         rows.expiry = shard.expiry.edit().map(|edit| ExpiryEdit { may_grow, ..edit });
         self.replica.set_writer_salt(shard.writer_salt.load(Ordering::Acquire));
         let mut batch = self.replica.begin();
+        batch.reserve(admitted.len());
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
         for (number, operation) in &admitted {
             rows.log_changes(is_logged(operation));

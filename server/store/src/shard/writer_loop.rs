@@ -188,7 +188,7 @@ impl Writer {
             }
             let _ = done.send(());
         }
-        let (mut replies, mut operations) = GroupReplies::new(group.batches);
+        let (mut replies, operations) = GroupReplies::new(group.batches);
         if let Some(outcome) = self.refusal() {
             replies.end_rest(&outcome);
             return;
@@ -201,8 +201,6 @@ impl Writer {
                 usage.map_or(GROUP_WRITES_MIN, |usage| usage.writes_max()).div_ceil(self.entries_per_write());
             return;
         }
-        // Neighbouring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.
-        operations.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
         match self.commit(&mut replies, &operations, Pressure::Free) {
             Ok(()) => {}
             Err(AbortReason::Full) => self.commit_deletes(&mut replies, operations),

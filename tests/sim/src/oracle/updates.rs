@@ -196,7 +196,7 @@ impl Oracle {
         // A recognized retry may change the record without a new dot.
         let version = object.versions.iter().rfind(|version| !self.dots.contains_key(&version.dot))?;
         let (record, dot, clock) = (record.clone(), Some(version.dot), version.clock);
-        Some(Minted { record, dot, retried: false, clock, siblings: 0, seen: None, is_held: true, retained: None })
+        Some(Minted { record, dot, retried: false, clock, siblings: 0, is_sole: false, is_held: true, retained: None })
     }
 
     /// A plain delete counts as a removal of all states that it replaces. Returns the dot of the version that records this.
