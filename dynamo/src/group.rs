@@ -19,7 +19,7 @@ use bytes::{Bytes, BytesMut};
 use self::first_items::FirstItems;
 use crate::{
     bug::{self, Bug},
-    ident::{GROUP_BITS, NameError, StoreKey, item_key, split_item, user_key},
+    ident::{GROUP_BITS, NameError, StoreKey, item_key, split_item, user_key, without_mark},
     operation::{Address, Reply},
     record::{self, Summary},
 };
@@ -150,8 +150,7 @@ impl Query {
     pub fn addresses(&self) -> impl Fn(&Item) -> Address + '_ {
         let any = self.any_address();
         move |item| {
-            let member = if self.by_score { ranking::Position::decode(&item.sort_key).member } else { &item.sort_key };
-            let key = item_key(&self.group, member);
+            let key = item_key(&self.group, self.member(item));
             let store_key = item.store_key.unwrap_or_else(|| any.store_key.of_neighbor(&any.bucket, &key));
             Address { store_key, bucket: any.bucket.clone(), key }
         }
@@ -161,6 +160,20 @@ impl Query {
     pub fn store_keys(&self, items: &[Item]) -> Vec<StoreKey> {
         let address_of = self.addresses();
         items.iter().map(|item| item.store_key.unwrap_or_else(|| address_of(item).store_key)).collect()
+    }
+
+    /// Whether a record has the names of an item. An index knows its groups only by hashes, and a collision must not
+    /// reveal the records of another bucket.
+    pub fn is_record_of(&self, item: &Item, record: &[u8]) -> bool {
+        record::names(record).is_some_and(|(bucket, key)| {
+            without_mark(bucket) == self.bucket.as_bytes()
+                && split_item(bucket, key) == Some((&self.group, self.member(item)))
+        })
+    }
+
+    /// An item's key within the group.
+    fn member<'i>(&self, item: &'i Item) -> &'i [u8] {
+        if self.by_score { ranking::Position::decode(&item.sort_key).member } else { &item.sort_key }
     }
 
     /// The address of an item that the group could have. All of them are in the same partition.

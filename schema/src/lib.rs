@@ -27,8 +27,5 @@ use capnp::traits::HasTypeId;
 /// The interface's type id and the ordinal of `Kv.execute`, for direct calls, which bypass `capnp-rpc`.
 pub const KV_EXECUTE: (u64, u16) = (kv_capnp::kv::Client::TYPE_ID, 3);
 
-/// The interface's type id and the ordinal of `Kv.list`, for direct calls.
-pub const KV_LIST: (u64, u16) = (kv_capnp::kv::Client::TYPE_ID, 8);
-
 /// The interface's type id and the ordinal of `Peer.execute`, for direct calls.
 pub const PEER_EXECUTE: (u64, u16) = (peer_capnp::peer::Client::TYPE_ID, 0);

@@ -311,3 +311,22 @@ fn owners_that_skip_a_strong_group_must_agree_on_its_deletes() {
     assert_eq!(skipped.count, 0);
     assert_ne!(skipped, Skipped::default());
 }
+
+#[test]
+fn a_record_describes_only_the_item_with_its_bucket_group_and_sort_key() {
+    let (own, item) = (query(1), Item::new("a".into()));
+    let describes = |query: Query, key| own.is_record_of(&item, &stored_at(&query.address(key), State::Live).1);
+    assert!(describes(query(1), "a".into()));
+    assert!(!describes(query(1), "b".into()));
+    assert!(!describes(Query { bucket: "secrets".into(), ..query(1) }, "a".into()));
+    assert!(!describes(Query { group: "secrets".into(), ..query(1) }, "a".into()));
+}
+
+#[test]
+fn a_walk_that_starts_again_in_another_order_lists_each_item_once() {
+    for (limit, expected, is_cut) in [(1, "a", true), (3, "abc", true), (5, "abcde", false)] {
+        let list = select(&query(limit), &live("abdecbabc"));
+        let listed: Vec<u8> = list.items.iter().map(|item| item.sort_key[0]).collect();
+        assert_eq!((&listed[..], list.is_cut), (expected.as_bytes(), is_cut));
+    }
+}

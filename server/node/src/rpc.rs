@@ -85,6 +85,6 @@ pub fn unreadable(error: &capnp::Error) -> Failure {
 /// Instantiates the generic [`wire::serve`] in this crate, where it is optimized.
 pub fn serve(socket: Socket, limits: Limits, budget: Budget, bootstrap: Client) -> ConnectionHandle {
     let connection = wire::serve(socket, limits, budget, bootstrap);
-    connection.serve_directly(&[schema::KV_EXECUTE, schema::KV_LIST, schema::PEER_EXECUTE]);
+    connection.serve_directly(&[schema::KV_EXECUTE, schema::PEER_EXECUTE]);
     connection
 }

@@ -42,7 +42,7 @@ impl Coordinator {
 }
 
 impl ItemDescriber {
-    /// Fills in an item from its verified record. The result has no receipt; the client builds that.
+    /// Fills in an item from [its](crate::group::Query::is_record_of) verified record. The result has no receipt; the client builds that.
     pub fn describe(&self, item: &mut Item, store_key: &StoreKey, record: &Bytes, detail: Detail) {
         let Ok(summary) = record::summary_of_verified(record) else { return };
         item.siblings = u16::try_from(summary.live_at(self.now)).unwrap_or(u16::MAX);

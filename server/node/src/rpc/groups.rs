@@ -107,8 +107,8 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
         let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
         for (item, key) in items.by_ref().take(CHUNK_RECORDS) {
             let record = match snapshot.record(key) {
-                ReplicaReply::Record(record) => record::versions(&record),
-                ReplicaReply::Absent => Some(Object::new()),
+                ReplicaReply::Record(record) if query.is_record_of(&item, &record) => record::versions(&record),
+                ReplicaReply::Record(_) | ReplicaReply::Absent => Some(Object::new()),
                 ReplicaReply::Failed(failure) => return Err(failure),
                 _ => None,
             };
@@ -212,12 +212,12 @@ fn describe(
             break;
         }
         match snapshot.record(key) {
-            ReplicaReply::Record(record) => {
+            ReplicaReply::Record(record) if query.is_record_of(item, &record) => {
                 *bytes += record.len();
                 let is_full = detail == Detail::Values && *bytes > VALUES_BYTES_MAX;
                 describer.describe(item, &key, &record, if is_full { Detail::Digest } else { detail });
             }
-            ReplicaReply::Absent => {}
+            ReplicaReply::Record(_) | ReplicaReply::Absent => {}
             ReplicaReply::Failed(failure) => return Err(failure),
             _ => {
                 list.unreadable += 1;

@@ -166,6 +166,7 @@ impl Fixture {
         assert_eq!(list.is_cut, keys.len() > query.limit, "{query:?}");
         keys.truncate(query.limit);
         assert_eq!(list.items.iter().map(|it| &it.sort_key[..]).collect::<Vec<_>>(), keys, "{query:?}");
+        assert!(list.items.iter().all(|it| it.store_key == Some(query.address(it.sort_key.clone()).store_key)));
         visited
     }
 

@@ -260,3 +260,37 @@ pub(crate) fn merge<E>(
     })?;
     Ok(is_end && changes.all(|(key, changed)| changed.is_none_or(|value| visit(&key, &value).is_continue())))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, ops::Bound};
+
+    use bytes::Bytes;
+
+    use super::{Changeset, Key, Overlays, WALKED_MAX};
+
+    #[test]
+    fn a_walk_in_either_direction_has_the_newest_change_of_each_key_once() {
+        let (overlays, mut model) = (Overlays::default(), BTreeMap::new());
+        let count = 10 * WALKED_MAX as u16;
+        let key = |number: u16| Key::from(&number.to_be_bytes()[..]);
+        for step in [2, 5, 3, 7] {
+            if step == 3 {
+                overlays.freeze();
+            }
+            let mut changes = Changeset::default();
+            for number in (0..count).step_by(step) {
+                let changed = (step != 7).then(|| Bytes::from(step.to_string()));
+                changes.put("table", key(number), changed.clone());
+                model.insert(key(number), changed);
+            }
+            overlays.add(changes);
+        }
+        let layers = overlays.layers();
+        for from in [0, 30, 31, count / 2, count].map(key) {
+            let walk = |is_forward| layers.walk("table", Bound::Included(&from), is_forward);
+            assert!(walk(true).eq(model.clone().into_iter().filter(|(key, _)| *key >= from)));
+            assert!(walk(false).eq(model.clone().into_iter().rev().filter(|(key, _)| *key < from)));
+        }
+    }
+}

@@ -138,7 +138,7 @@ impl World {
         let mut list = selection.finish();
         let describer = process.coordinator.item_describer(&query.any_address(), view, hlc::clock_of(wall_ms));
         for (store_key, item) in query.store_keys(&list.items).iter().zip(&mut list.items) {
-            if let Some(record) = state.disk.records.get(store_key) {
+            if let Some(record) = state.disk.records.get(store_key).filter(|it| query.is_record_of(item, it)) {
                 describer.describe(item, store_key, record, query.detail);
             }
         }
