@@ -68,7 +68,7 @@ use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
-/// Without a [free call](send_queue::SendQueue::has_free_call), another batch is sent when it has this many operations: enough to amortize
+/// Without a free call ([`send_queue`]), another batch is sent when it has this many operations: enough to amortize
 /// the call's overhead, but few enough that the node always has the next batch while it works on one.
 const BATCH_WANTED: usize = 128;
 
@@ -514,10 +514,11 @@ impl Engine {
         }
         let queue = &self.links[link.0].queues[traffic];
         if self.links[link.0].is_up() && !queue.gathered.is_empty() {
-            let at = queue.refill.next_end(now).unwrap_or(queue.last_sent + traffic.gather_max());
+            let ends = queue.refill.ends().into_iter().chain([queue.last_sent + traffic.gather_max()]);
+            let at = ends.filter(|end| *end > now).min();
             self.mark_dirty(link);
-            // After that time, only a completed call can make the queue send.
-            if at > now {
+            // After the last of those times, only a completed call can make the queue send.
+            if let Some(at) = at {
                 self.note(at);
             }
         }

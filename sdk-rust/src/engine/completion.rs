@@ -17,7 +17,6 @@ use super::{
     link::{LinkId, average},
     order::Place,
     paced::PACED_FOR,
-    refill::Refill,
     send_queue::Traffic,
     table::{Entry, OperationTicket, Stage},
     updates::Turn,
@@ -399,9 +398,7 @@ impl Engine {
         if call.traffic == Traffic::Writes {
             observe(&mut target.write_latency_micros);
             let queue = &mut target.queues[call.traffic];
-            if call.tickets.len() + queue.gathered.len() > 1 {
-                queue.refill = Refill::after(now, latency.unwrap_or_default());
-            }
+            queue.refill.note_call(now, latency.unwrap_or_default(), call.tickets.len(), queue.gathered.len());
         }
         target.call_answered(now, call.traffic);
         target.clock = (now, header.wall_ms);

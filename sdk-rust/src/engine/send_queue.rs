@@ -14,7 +14,7 @@ use std::{
 use super::{
     Engine,
     overload::Window,
-    refill::{BUSY_READS_MIN, Refill},
+    refill::Refill,
     table::{Entry, OperationTicket},
 };
 use crate::routing::Kind;
@@ -103,8 +103,7 @@ impl SendQueue {
     /// The same for writes to a nearby node, which has this many of the client's `reads`. Each call costs flushes, so
     /// the next batch gains more by waiting for the last.
     pub(super) fn has_free_write_call(&self, now: Instant, reads: usize) -> bool {
-        let is_busy = self.window.used > 1 || reads >= BUSY_READS_MIN;
-        let follows_batch = self.calls > 0 && is_busy && self.large_bytes == 0 && !self.has_newest_ended;
+        let follows_batch = self.calls > 0 && self.window.used > 1 && self.large_bytes == 0 && !self.has_newest_ended;
         self.has_free_call() && !follows_batch && !self.refill.awaits_more(now, self.gathered.len(), reads)
     }
 }
@@ -119,7 +118,7 @@ impl SendQueues {
             window: Window::new(now),
             last_sent: now,
             has_newest_ended: false,
-            refill: Refill::after(now, Duration::ZERO),
+            refill: Refill::none(now),
             last_answered: now,
         }))
     }

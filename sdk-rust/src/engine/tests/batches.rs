@@ -58,26 +58,36 @@ fn after_a_slow_batch_writes_wait_a_millisecond_for_the_callers_of_reads() {
     assert_eq!(sizes(&bench), [8, 1, 2]);
 }
 
-#[test]
-fn beside_many_reads_writes_gather_for_two_milliseconds_but_a_lone_one_leaves_at_once() {
-    let writes = |bench: &Bench| -> Vec<usize> {
-        let calls = bench.sent.iter().filter(|(_, operations)| operations[0].action.is_write());
-        calls.map(|(_, operations)| operations.len()).collect()
-    };
-    for (batch, expected) in [(1, [vec![1, 1], vec![1, 1], vec![1, 1]]), (2, [vec![2], vec![2], vec![2, 2]])] {
-        let mut bench = with_batch(batch);
-        bench.pass(2);
-        for at in 0..16 {
-            bench.submit(&format!("read-{at}"), Action::Get { without_values: false }, 1000);
-        }
-        bench.settle();
-        bench.answer(0, &stored());
-        bench.put("a", 1000);
-        assert_eq!(writes(&bench), expected[0]);
-        bench.pass(1);
-        bench.put("b", 1000);
-        assert_eq!(writes(&bench), expected[1]);
-        bench.pass(1);
-        assert_eq!(writes(&bench), expected[2]);
+/// A bench in which this many puts have been in flight for 2 ms, beside many gets.
+fn with_batch_beside_reads(puts: usize) -> Bench {
+    let mut bench = with_batch(puts);
+    bench.pass(2);
+    for at in 0..16 {
+        bench.submit(&format!("read-{at}"), Action::Get { without_values: false }, 1000);
     }
+    bench.settle();
+    bench
+}
+
+#[test]
+fn beside_many_reads_a_stream_of_writes_gathers_for_two_milliseconds() {
+    let mut bench = with_batch_beside_reads(2);
+    bench.put("a", 1000);
+    bench.answer(0, &stored());
+    bench.pass(1);
+    bench.put("b", 1000);
+    assert_eq!(sizes(&bench), [2, 16]);
+    bench.pass(1);
+    assert_eq!(sizes(&bench), [2, 16, 2]);
+}
+
+#[test]
+fn callers_that_only_write_do_not_wait_for_the_reads_of_others() {
+    let mut bench = with_batch_beside_reads(1);
+    bench.put("beside the first", 1000);
+    assert_eq!(sizes(&bench), [1, 16, 1]);
+    let mut bench = with_batch_beside_reads(8);
+    bench.answer(0, &stored());
+    bench.put("after the batch", 1000);
+    assert_eq!(sizes(&bench), [8, 16, 1]);
 }

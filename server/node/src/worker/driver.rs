@@ -491,7 +491,8 @@ impl Driver {
 
     /// Executes effects, or collects them for the end of this round.
     fn execute_effects(&self, now: Tick, state: &mut State, effects: &mut Vec<Effect>) {
-        let share = effects.len().div_ceil(state.submissions.len());
+        let writes = effects.iter().filter(|effect| matches!(effect, Effect::LocalWrite { .. })).count();
+        let share = writes.div_ceil(state.submissions.len());
         for effect in effects.drain(..) {
             match effect {
                 Effect::LocalRead { call, operation } if operation.action == ReplicaAction::ReadHint => {
