@@ -31,6 +31,8 @@ pub enum Feature {
     IdempotencyKeys,
     /// One first owner for partitions with the same owners: older nodes would leave all background work to it.
     SharedFirstOwners,
+    /// Sketches in a sync's listings: older nodes ignore them.
+    Sketches,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -91,7 +93,9 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
-            Self::Deadlines | Self::IdempotencyKeys | Self::SharedFirstOwners => ClusterVersion::CONDITIONS,
+            Self::Deadlines | Self::IdempotencyKeys | Self::SharedFirstOwners | Self::Sketches => {
+                ClusterVersion::CONDITIONS
+            }
         }
     }
 }
@@ -156,6 +160,7 @@ impl fmt::Display for Feature {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::SharedFirstOwners => "shared first owners",
+            Self::Sketches => "sketches",
             Self::Deadlines => "absolute deadlines",
             Self::IdempotencyKeys => "idempotency keys",
         })

@@ -16,8 +16,10 @@ use dynamo::{
     coordinator::CallId,
     layout::NodeIndex,
     maintenance::{Backpressure, Effect, Input, MaintenanceConfig, MaintenanceScheduler},
+    merkle::Sketch,
     peer::MoveAnswer,
     round::{Cost, RoundAnswer, RoundRequest},
+    upgrade::Feature,
 };
 use store::{Completion, CompletionQueue, Progress, Submission};
 use tokio::{
@@ -275,7 +277,10 @@ impl Driver {
         let (node, local) = (&*self.node, &mut state.local);
         match ask {
             RoundRequest::Tree { to, question, sketch } => match state.links.use_link(to) {
-                Some(link) => link.questions.push_back((call, (question, sketch))),
+                Some(link) => {
+                    let is_enabled = node.membership.own_versions().cluster >= Feature::Sketches.since();
+                    link.questions.push_back((call, (question, if is_enabled { sketch } else { Sketch::default() })));
+                }
                 None => answers.push((call, RoundAnswer::NotSent)),
             },
             RoundRequest::Peer { to, operation } => {
