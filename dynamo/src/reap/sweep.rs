@@ -208,11 +208,15 @@ impl Sweep {
         let mut answers = answers.into_iter();
         for page in mem::take(&mut self.unconfirmed) {
             let count = self.others(&page).count() + usize::from(self.swept.is_linked);
-            let confirmations = answers.by_ref().take(count).collect();
-            let votes = answers.by_ref().take(page.voters().len()).collect();
+            let confirmations: Vec<_> = answers.by_ref().take(count).collect();
+            let votes: Vec<_> = answers.by_ref().take(page.voters().len()).collect();
+            if confirmations.len() + votes.len() < count + page.voters().len() {
+                return Err(super::unavailable("a scan for records to reap failed"));
+            }
             self.list(page, confirmations, votes)?;
         }
-        Ok(())
+        // Only a failed scan leaves an answer over.
+        answers.next().map_or(Ok(()), |answer| Err(answer.into_failure()))
     }
 
     /// Lists the records of a page that every one of these answers confirms.
