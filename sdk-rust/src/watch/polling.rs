@@ -36,7 +36,7 @@ use crate::{Bucket, Error, Lookup, driver::Driver};
 /// The long-poll timeout: how long a node holds a request while it has no change to report.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// The minimum interval between two requests to a node while there are changes.
+/// The minimum interval between two requests to a node while there are changes, except for the pages of a backlog.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The initial delay before a failed node is polled again. It doubles each time.
@@ -354,7 +354,8 @@ impl WatchState {
         match result {
             None => pace.due = now,
             Some((Ok(ChangesPage { page, rebalanced_epoch, .. }), _)) => {
-                pace.due = if page.changes.is_empty() && pace.is_held { now } else { pace.asked + PAUSE };
+                let skips_pause = if page.changes.is_empty() { pace.is_held } else { page.next < page.last };
+                pace.due = if skips_pause { now } else { pace.asked + PAUSE };
                 (pace.answered, pace.retry) = (now, RETRY_MIN);
                 (self.problem, self.closed) = (None, None);
                 self.merger.rebalanced(node, rebalanced_epoch);
