@@ -102,10 +102,11 @@ class Cluster(ABC):
 
 
 class Quorate(Cluster):
-    def __init__(self, folder: Path, program: Path, client: str, count: int) -> None:
+    def __init__(self, folder: Path, program: Path, client: str, count: int, version: int = 5) -> None:
         self.clients = (client,)
         self.program, ports = str(program), free_ports(count)
-        with starting("quorate-3", servers.quorate_commands(program, ports, folder), ports, folder) as nodes:
+        commands = servers.quorate_commands(program, ports, folder, version)
+        with starting("quorate-3", commands, ports, folder) as nodes:
             super().__init__(nodes, folder, output([self.program, "--version"]).strip())
         self.secret = tomllib.loads((folder / f"{ports[0]}.toml").read_text())["cluster"]["secret"]
 

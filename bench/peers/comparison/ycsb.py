@@ -27,9 +27,9 @@ from cases import Client
 from environment import BuildError
 from large_store import memory
 from nodes import START_TIMEOUT_S
-from servers import LOG_LINES_SHOWN, ServerError
+from servers import LOG_LINES_SHOWN, ServerError, threads_ns
 from workers import Worker, WorkerError, Workload
-from ycsb_results import FAULTS, SYSTEMS, WORKLOADS, Results, per_second
+from ycsb_results import FAULTS, SYSTEMS, UNIFORM, WORKLOADS, Results, per_second
 
 RECORD_BYTES = 1000
 # A fixed rate has a slot for every operation that is due in a stall this long. Further ones queue, which counts too.
@@ -40,13 +40,16 @@ LOAD_TIMEOUT_S = 7200.0
 # With --memory, the values add up to this multiple of it, which only these stores can hold.
 DATA_PER_MEMORY = 5
 DISK_SYSTEMS = ["quorate", "cassandra"]
+# The newest cluster version that release 0.4.0 knows.
+BASELINE_VERSION = 4
 # Quorate takes a suspension for a stall, so its puts read first until the nodes have synced.
 SETTLE_S = 3.0
 
 # All rounds of a phase run before the next phase. Faults come last, because a restart discards a JVM's compiled code.
-PHASES = ([f"{kind} {name}" for kind in ("throughput", "latency") for name in WORKLOADS], ["join A"], *FAULTS.values())
+STEADY_CASES = [*(f"{kind} {name}" for kind in ("throughput", "latency") for name in WORKLOADS), *UNIFORM]
+PHASES = (STEADY_CASES, ["join A"], *FAULTS.values())
 # A failover takes seconds however short the run is, so the smoke test has only one of each kind.
-QUICK_CASES = ["throughput", "latency", "join", "kill A 1", "freeze B 1"]
+QUICK_CASES = ["throughput", "latency", "uniform", "join", "kill A 1", "freeze B 1"]
 
 
 class Runner:
@@ -60,7 +63,7 @@ class Runner:
 
     @contextlib.contextmanager
     def generator(self, client: str | None = None) -> Iterator[Worker]:
-        workload = Workload(self.options.records, RECORD_BYTES, next(self.seeds))
+        workload = Workload(self.options.records, self.options.value_bytes, next(self.seeds))
         kind, slots = Client("rust", client or self.cluster.clients[0]), max(self.slots, self.options.in_flight)
         worker = Worker(kind, self.cluster.nodes.endpoint, workload, slots, self.built, self.cluster.folder / "errors")
         with worker.process:
@@ -106,10 +109,13 @@ class Runner:
 
     def measure(self, kind: str, workload: str) -> dict[str, Any]:
         seconds = self.options.seconds
-        if kind == "throughput":
+        if kind in ("throughput", "uniform"):
             with self.generator(self.fastest.get(workload)) as worker:
                 self.saturate(worker, workload, seconds / 20)
-                return self.saturate(worker, workload, seconds)
+                before = {process.pid: threads_ns(process.pid) for process in self.cluster.nodes.processes}
+                tally = self.saturate(worker, workload, seconds)
+                busiest_ns = max(threads_ns(pid) - used for pid, used in before.items())
+                return tally | {"busiest_node_us": busiest_ns / 1000 / max(1, tally["operations"])}
         with self.generator() as worker:
             if kind == "join":
                 self.cluster.prepare_join()
@@ -160,11 +166,13 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
     built = programs.prepare(build=not options.no_build, profile="debug" if options.debug else "dist")
     machine = programs.machine(scratch)
     results.data["machine"] = {"cpus": machine.pop("processors"), "cpu": machine.pop("processor"), **machine}
-    count = 1 if options.memory else 3
+    count = 1 if options.memory else options.nodes
+    baseline = programs.Programs(*(path.absolute() for path in options.baseline)) if options.baseline else built
     starters: dict[str, Callable[[Path], clusters.Cluster]] = {
         "quorate": lambda folder: clusters.Quorate(folder, built.quorate, "quorate", count),
         "quorate-one": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-one", count),
         "quorate-split": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-split", count),
+        "baseline": lambda folder: clusters.Quorate(folder, baseline.quorate, "quorate", count, BASELINE_VERSION),
         "valkey": clusters.Valkey,
         "etcd": clusters.Etcd,
         "cassandra": lambda folder: clusters.Cassandra(folder, count, options.memory),
@@ -199,7 +207,7 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
         with dropping_on_failure(system):
             cluster = start(system)
             stack.callback(cluster.destroy)
-            runners[system] = Runner(cluster, built, options)
+            runners[system] = Runner(cluster, baseline if system == "baseline" else built, options)
             with cluster.resumed():
                 rates = runners[system].prepare(sorted({case.split()[1] for cases in options.phases for case in cases}))
             about = {"version": cluster.version, "records": options.records, "warm_up_per_second": rates}
@@ -225,7 +233,10 @@ def parse() -> argparse.Namespace:
     add("--report", action="store_true", help="only print the tables of --results")
     add("--chart", type=Path, metavar="FILE", help="also draw the results as SVG")
     add("--only", action="append", metavar="WORD", help="cases with this in their name: latency, 'kill A', 'kill 1'")
-    add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=list(SYSTEMS))
+    add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=[s for s in SYSTEMS if s != "baseline"])
+    add("--baseline", nargs=2, type=Path, metavar=("NODE", "GENERATOR"), help="adds these builds of release 0.4.0")
+    add("--nodes", type=positive(int), default=3, help="of Quorate, for throughput and latency (default: 3)")
+    add("--value-bytes", type=positive(int), default=RECORD_BYTES, help=f"(default: {RECORD_BYTES})")
     add("--rounds", type=positive(int), default=3, help="(default: 3)")
     add("--join-rounds", type=positive(int), help="for the join, which takes longest (default: --rounds)")
     add("--seconds", type=positive(float), default=10.0, help="per measurement, doubled for latency (default: 10)")
@@ -244,12 +255,14 @@ def parse() -> argparse.Namespace:
     if parser.parse_args().quick:
         parser.set_defaults(rounds=1, seconds=0.3, warm_up=0.1, records=1100, in_flight=4, rate=100.0)
     options = parser.parse_args()
-    options.systems = list(dict.fromkeys(options.systems))
+    if "baseline" in options.systems and not options.baseline:
+        parser.error("the system baseline needs --baseline")
+    options.systems = list(dict.fromkeys([*options.systems, *(["baseline"] if options.baseline else [])]))
     wanted = [set(words.lower().split()) for words in options.only or (QUICK_CASES if options.quick else [""])]
     if options.memory and not set(options.systems) <= set(DISK_SYSTEMS):
         parser.error(f"--memory is only for {' and '.join(DISK_SYSTEMS)}")
-    # A single node has no joins or faults.
-    phases = PHASES[:1] if options.memory else PHASES
+    # Joins and faults are for three nodes.
+    phases = PHASES if options.nodes == 3 and not options.memory else PHASES[:1]
     chosen = ([case for case in cases if any(map(set(case.lower().split()).issuperset, wanted))] for cases in phases)
     options.phases = [cases for cases in chosen if cases]
     if not options.phases:

@@ -13,6 +13,7 @@ SYSTEMS = {
     "quorate": "Quorate",
     "quorate-one": "Quorate one",
     "quorate-split": "Quorate split",
+    "baseline": "Baseline",
     "valkey": "Valkey",
     "etcd": "etcd",
     "cassandra": "Cassandra",
@@ -20,6 +21,8 @@ SYSTEMS = {
 WORKLOADS = {"A": "50% updates", "B": "5% updates", "C": "reads only", "E": "short scans", "F": "read-modify-write"}
 
 THROUGHPUT = {f"throughput {name}": f"{name}: {mix}" for name, mix in WORKLOADS.items()}
+UNIFORM = {"uniform put": "puts of uniform keys", "uniform get": "gets of uniform keys"}
+RATES = THROUGHPUT | UNIFORM
 LATENCY = {f"latency {name}": f"{name}: {mix}" for name, mix in WORKLOADS.items()}
 LATENCY |= {"join A": "A, a node joins"}
 FAULTS = {f"{kind} {name}": [f"{kind} {name} {node}" for node in "123"] for kind in ("kill", "freeze") for name in "AB"}
@@ -79,14 +82,14 @@ class Results:
 
     def load(self, case: str) -> str:
         """The concurrency or rate of a case. There are several if its stores ran with different options."""
-        figure, unit = ("in_flight", "in flight") if case in THROUGHPUT else ("rate", "ops/s")
+        figure, unit = ("in_flight", "in flight") if case in RATES else ("rate", "ops/s")
         loads = {value for name in FAULTS.get(case, [case]) for value in self.medians(name, figure).values()}
         return " or ".join(f"{value:,.0f}" for value in sorted(loads)) + f" {unit}"
 
     def cell(self, case: str, system: str, operations: str = "all") -> str:
         if not (rates := self.values(case, system, "per_second")):
             return ""
-        if case in THROUGHPUT:
+        if case in RATES:
             text = f"{statistics.median(rates):,.0f} ({min(rates):,.0f}\N{EN DASH}{max(rates):,.0f})"
         else:
             latencies = self.latencies(case, system, operations)
@@ -96,6 +99,15 @@ class Results:
         invalid = 0 if operations == "puts" else sum(self.values(case, system, "invalid"))
         counts = {"failed": self.failed(case, system, operations), "invalid": invalid}
         return text + "".join(f", {count:,} {figure}" for figure, count in counts.items() if count)
+
+    def ratio_rows(self) -> Iterator[list[str]]:
+        """Ratios are taken within each round."""
+        for case, system in product(RATES, SYSTEMS):
+            ours, theirs = (self.values(case, name, "per_second") for name in ("quorate", system))
+            if ratios := [own / other for own, other in zip(ours, theirs, strict=False)]:
+                ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}\N{EN DASH}{max(ratios):.2f})"
+                cpu = rounded(self.medians(case, "busiest_node_us")[system])
+                yield [RATES[case], SYSTEMS[system], "" if system == "quorate" else ratio, cpu]
 
     def fault_rows(self) -> Iterator[list[str]]:
         for workload, kind, system in product("AB", ("latency", "kill", "freeze"), SYSTEMS):
@@ -109,10 +121,11 @@ class Results:
 
     def markdown(self) -> str:
         lines = []
-        for title, cases in (("ops/s (range)", THROUGHPUT), ("p99 / p99.9 in ms", LATENCY)):
+        for title, cases in (("ops/s (range)", RATES), ("p99 / p99.9 in ms", LATENCY)):
             measured = [case for case in cases if case in self.data["cases"]]
             rows = [[cases[case], self.load(case), *(self.cell(case, name) for name in SYSTEMS)] for case in measured]
             lines += table([title, "load", *SYSTEMS.values()], rows)
+        lines += table(["workload", "store", "Quorate / store", "busiest node's CPU, us/op"], list(self.ratio_rows()))
         columns = map(", ".join, product(("all", "gets", "puts"), ("best", "worst")))
         lines += table(["p99 / p99.9 in ms [node]", "store", "load", *columns], list(self.fault_rows()))
         lines.append(f"A p99.9 in parentheses has fewer than {SAMPLES_MIN:,} samples. Node 1 is the leader or primary.")
