@@ -43,7 +43,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I8, Bug::CountOneNodeTwice, 19),
     (Invariant::I8, Bug::WitnessCountsTwice, 14),
     (Invariant::I9, Bug::TreeIgnoresVersions, 3),
-    (Invariant::I9, Bug::FingerprintsTrusted, 0),
+    (Invariant::I9, Bug::FingerprintsTrusted, 9),
     (Invariant::I10, Bug::CorruptReadAsAbsent, 3),
     (Invariant::I11, Bug::AcceptOldView, 2),
     (Invariant::I11, Bug::EarlyDeletion, 1),
