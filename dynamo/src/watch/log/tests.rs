@@ -166,7 +166,7 @@ fn a_retried_or_late_version_is_logged_beside_a_newer_sibling() {
         retried: true,
         clock: 12,
         siblings: 0,
-        seen: None,
+        is_sole: false,
         is_held: false,
         retained: None,
     };
