@@ -12,6 +12,7 @@ use store::{AverageGap, POLL_WINDOW, yield_cpu};
 use tokio::{sync::Notify, task::yield_now, time::sleep};
 
 pub(super) struct BusyPoll {
+    is_on: bool,
     event_at: Cell<Instant>,
     usual_gap: Cell<AverageGap>,
     is_wanted: Cell<bool>,
@@ -21,7 +22,7 @@ pub(super) struct BusyPoll {
 impl BusyPoll {
     pub(super) fn new(is_on: bool) -> Self {
         let (event_at, usual_gap) = (Cell::new(Instant::now()), Cell::new(AverageGap::new(is_on)));
-        Self { event_at, usual_gap, is_wanted: Cell::new(false), wanted: Notify::new() }
+        Self { is_on, event_at, usual_gap, is_wanted: Cell::new(false), wanted: Notify::new() }
     }
 
     /// Records that the worker has an event to handle.
@@ -30,6 +31,12 @@ impl BusyPoll {
         if self.usual_gap.get().is_worth_polling() && !self.is_wanted.replace(true) {
             self.wanted.notify_one();
         }
+    }
+
+    /// Records that the worker has sent a write to a peer. Beside the peer's flush, a faster wake-up is not worth the
+    /// CPU time, so polling stops until events follow each other closely again.
+    pub(super) fn note_replication(&self) {
+        self.usual_gap.set(AverageGap::new(self.is_on));
     }
 
     /// Runs the busy-poll loop, which polls on request. Never returns. `is_taken` is set while any worker of the node
@@ -48,14 +55,17 @@ impl BusyPoll {
         }
     }
 
-    /// Polls until the polling window passes without an event, or until a yield takes too long. In the latter case,
-    /// returns how long to back off.
+    /// Polls until that is no longer worthwhile, or until a yield takes too long. In the latter case, returns how long
+    /// to back off.
     async fn poll(&self) -> Option<Duration> {
         loop {
             let event_at = self.event_at.get();
             // The runtime polls its sockets at each yield. Replies are sent one turn after they were produced.
             yield_now().await;
             yield_now().await;
+            if !self.usual_gap.get().is_worth_polling() {
+                return None;
+            }
             if self.event_at.get() != event_at {
                 continue;
             }
@@ -89,5 +99,18 @@ mod tests {
         assert!(!is_wanted(true, &[400]));
         assert!(!is_wanted(true, &[10_000, 20, 150, 20]), "a hundred writes a second");
         assert!(!is_wanted(false, &[0]), "it is switched off");
+    }
+
+    #[test]
+    fn a_worker_does_not_poll_for_the_replies_to_replicated_writes() {
+        let (polling, mut now) = (BusyPoll::new(true), Instant::now());
+        for gap_us in [100, 200, 50, 150].into_iter().cycle().take(100) {
+            now += Duration::from_micros(gap_us);
+            polling.note_event(now);
+            if gap_us == 100 {
+                polling.note_replication();
+            }
+        }
+        assert!(!polling.is_wanted.get());
     }
 }

@@ -516,6 +516,9 @@ impl Driver {
                     state.hints.push(Submission { token: call.map(|call| call.0), operation });
                 }
                 Effect::Peer { to, call, operation } => {
+                    if matches!(operation.action, ReplicaAction::Merge { .. } | ReplicaAction::Vote(_)) {
+                        self.busy_poll.note_replication();
+                    }
                     let deadline = call.and_then(|call| state.coordinator.deadline(call));
                     let trace = call.and_then(|call| self.trace(state, call));
                     let urgency = call.map_or(Urgency::Repair, |call| urgency(state, call));
