@@ -13,6 +13,7 @@ use dynamo::{
     ident::StoreKey,
     operation::{Action, Basis, Reply},
 };
+use quick_cache::DefaultHashBuilder;
 
 use super::{
     Engine,
@@ -22,7 +23,8 @@ use crate::submission::{Hold, Order};
 
 #[derive(Default)]
 pub(super) struct KeyQueues {
-    pub(super) by_key: HashMap<StoreKey, KeyQueue>,
+    /// Boxed, so that the table of a large batch fits the CPU's cache.
+    pub(super) by_key: HashMap<StoreKey, Box<KeyQueue>, DefaultHashBuilder>,
     /// The keys whose next operations may be able to start.
     ready: Vec<StoreKey>,
     /// The number of operations in [`Place::Queued`].
