@@ -70,6 +70,8 @@ pub struct Item {
     pub sort_key: Bytes,
     /// The key of its record, if the owner's walk has found that. It is not sent.
     pub store_key: Option<StoreKey>,
+    /// Whether the walk has found that it has a [plain](Summary::is_plain) value. It is not sent.
+    pub is_plain: bool,
     /// The number of live versions.
     pub siblings: u16,
     /// The size of all live values.
@@ -253,12 +255,13 @@ impl Selection {
             && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
         let is_wanted = self.query.with_dead || summary.live_at(self.now) > 0;
         if is_wanted && is_of_group {
-            self.offer_key(store_key, user_key(summary.bucket, summary.key));
+            let is_plain = summary.is_plain && summary.live_at(self.now) > 0;
+            self.offer_key(store_key, user_key(summary.bucket, summary.key), is_plain);
         }
     }
 
     /// Considers an item that has a value.
-    pub fn offer_key(&mut self, store_key: &StoreKey, sort_key: &[u8]) {
+    pub fn offer_key(&mut self, store_key: &StoreKey, sort_key: &[u8], is_plain: bool) {
         if !self.query.contains(sort_key) || !self.best.admits(sort_key) {
             return;
         }
@@ -266,7 +269,7 @@ impl Selection {
             self.sort_keys = BytesMut::with_capacity(SORT_KEYS_BYTES);
         }
         self.sort_keys.extend_from_slice(sort_key);
-        self.best.add(Item { store_key: Some(*store_key), ..Item::new(self.sort_keys.split().freeze()) });
+        self.best.add(Item { store_key: Some(*store_key), is_plain, ..Item::new(self.sort_keys.split().freeze()) });
     }
 
     /// Counts a record that can't be verified. Its names can't be trusted either, so it may be any item of the group.

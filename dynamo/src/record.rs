@@ -96,6 +96,9 @@ pub struct Summary<'r> {
     /// The clock at which the last of them expires; 0 if one never expires, or if there are none.
     pub expires: u64,
     pub digest: u128,
+    /// Whether it is one ordinary value: without a sibling, a guard or a register, and not a counter, set or map. If two
+    /// owners have such a value, so has their merge, whichever versions they are.
+    pub is_plain: bool,
 }
 
 impl Summary<'_> {

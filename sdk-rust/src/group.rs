@@ -68,7 +68,7 @@ impl Group {
         List::new(&self.0)
     }
 
-    /// Counts the items, which the owners have to read. The timeout applies to each request.
+    /// Counts the items, in time proportional to their number. The timeout applies to each request.
     pub async fn count(&self) -> Result<u64, Error> {
         Ok(self.skip_last(u64::MAX).await?.0)
     }

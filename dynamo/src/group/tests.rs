@@ -304,6 +304,25 @@ fn an_item_that_no_listed_owner_has_a_value_of_is_read_unless_they_agree_on_its_
 }
 
 #[test]
+fn owners_need_not_agree_on_the_version_of_a_plain_value_but_on_that_of_one_beside_a_delete() {
+    let address = query(1).address("a".into());
+    let skip = |contents: &[(u64, Content)]| {
+        let mut object = Object::new();
+        for (actor, content) in contents {
+            let dot = Dot { actor: Actor(*actor), seq: 1 };
+            object.add(Version { dot, op_id: OpId::NONE, clock: 1, expires: 0, content: content.clone() });
+        }
+        let mut skipped = Skipped::default();
+        assert!(skipped.add_record(b"a", &record::encode(&address, &object).into(), ConflictRule::Siblings, NOW));
+        skipped
+    };
+    let (value, mut plain) = (Content::Value { bytes: "v".into(), hash: 0 }, Skipped::default());
+    plain.add_plain(b"a");
+    assert_eq!([skip(&[(1, value.clone())]), skip(&[(2, value.clone())])], [plain.clone(), plain]);
+    assert_ne!(skip(&[(1, value.clone()), (3, Content::Tombstone)]), skip(&[(2, value), (4, Content::Tombstone)]));
+}
+
+#[test]
 fn owners_that_skip_a_strong_group_must_agree_on_its_deletes() {
     let (key, bytes) = stored(b"a", State::Deleted);
     let mut skipped = Skipped::default();

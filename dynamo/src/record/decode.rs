@@ -85,7 +85,7 @@ pub fn summary<'r>(store_key: &StoreKey, bytes: &'r [u8]) -> Result<Summary<'r>,
 pub fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
     let (digest, parts) = (super::digest(bytes), Parts::of(bytes).ok_or(RecordError::Malformed)?);
     let (mut live, mut value_bytes, mut expires, mut rest) = (0, 0, 0, parts.versions);
-    let mut is_for_ever = false;
+    let (mut is_for_ever, mut is_plain) = (false, bytes[1] == FLAGS && parts.version_count == 1);
     for _ in 0..parts.version_count {
         let version = take_version(&mut rest).ok_or(RecordError::Malformed)?;
         if let Some((value, _)) = version.value {
@@ -93,10 +93,11 @@ pub fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
             value_bytes += value.len() as u64;
             expires = version.expires.max(expires);
             is_for_ever |= matches!(version.expires, 0 | EXPIRES_LIFTED);
+            is_plain &= value.first_chunk().is_none_or(|magic| !STATE_MAGICS.contains(magic));
         }
     }
-    let expires = if is_for_ever { 0 } else { expires };
-    Ok(Summary { bucket: parts.bucket, key: parts.key, live, value_bytes, expires, digest })
+    let (expires, is_plain) = (if is_for_ever { 0 } else { expires }, is_plain && live == 1);
+    Ok(Summary { bucket: parts.bucket, key: parts.key, live, value_bytes, expires, digest, is_plain })
 }
 
 /// The digest in a record's header, and whether the record has no live version. Neither verifies the record nor reads

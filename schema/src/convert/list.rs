@@ -114,6 +114,7 @@ pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList
     let item = |(item, sort_key): (wire::list_item::Reader<'_>, Span)| Item {
         sort_key: sort_keys.slice(sort_key),
         store_key: None,
+        is_plain: false,
         siblings: item.get_siblings(),
         value_bytes: item.get_value_bytes(),
         digest: u128::from(item.get_digest_high()) << 64 | u128::from(item.get_digest_low()),

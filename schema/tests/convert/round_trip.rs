@@ -334,7 +334,7 @@ proptest! {
         prop_assert_eq!(convert::decode_list_query(wire.into_reader()).unwrap_err().code, ErrorCode::TooLarge);
         let mut results = results.into_iter().map(Box::new);
         let item = |(sort_key, (siblings, value_bytes, digest))| {
-            Item { sort_key, store_key: None, siblings, value_bytes, digest, result: results.next() }
+            Item { siblings, value_bytes, digest, result: results.next(), ..Item::new(sort_key) }
         };
         let skipped = skipped.map(|(count, checksum, last)| dynamo::group::skip::Skipped { count, checksum, last });
         let list = Ok(OwnerList { items: items.into_iter().map(item).collect(), is_cut, unreadable, standing, skipped });

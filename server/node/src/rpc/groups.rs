@@ -100,38 +100,46 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
     let OwnerList { items, is_cut, mut unreadable, .. } =
         by_key(driver, &Query { limit: query.skip, ..query.clone() }, deadline).await?;
     let rule = driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule;
-    let (mut skipped, keys) = (Skipped::default(), query.store_keys(&items));
-    let mut items = items.into_iter().zip(keys.iter().copied());
+    let needs_record = |item: &Item| !item.is_plain || rule == ConflictRule::Strong;
+    let (mut skipped, keys, mut done) = (Skipped::default(), query.store_keys(&items), 0);
     loop {
-        prefetch_items(driver, keys[keys.len() - items.len()..].iter().take(CHUNK_RECORDS).copied()).await?;
+        let chunk = items[done..].iter().zip(&keys[done..]).take(CHUNK_RECORDS);
+        prefetch_items(driver, chunk.clone().filter(|(item, _)| needs_record(item)).map(|(_, key)| *key)).await?;
         let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
-        for (item, key) in items.by_ref().take(CHUNK_RECORDS) {
-            let record = match snapshot.record(key) {
-                ReplicaReply::Record(record) if query.is_record_of(&item, &record) => record::versions(&record),
-                ReplicaReply::Record(_) | ReplicaReply::Absent => Some(Object::new()),
+        for (item, &key) in chunk {
+            done += 1;
+            if !needs_record(item) {
+                skipped.add_plain(&item.sort_key);
+                continue;
+            }
+            let is_readable = match snapshot.record(key) {
+                ReplicaReply::Record(record) if query.is_record_of(item, &record) => {
+                    bytes += record.len();
+                    skipped.add_record(&item.sort_key, &record, rule, now)
+                }
+                ReplicaReply::Record(_) | ReplicaReply::Absent => {
+                    skipped.add(&item.sort_key, &Object::new(), rule, now);
+                    true
+                }
                 ReplicaReply::Failed(failure) => return Err(failure),
-                _ => None,
+                _ => false,
             };
-            if let Some(object) = record {
-                skipped.add(&item.sort_key, &object, rule, now);
-                bytes += object.value_bytes() as usize;
-            } else {
+            if !is_readable {
                 unreadable += 1;
                 report_damage(driver, key);
             }
-            skipped.last = item.sort_key;
             if bytes >= CHUNK_BYTES {
                 break;
             }
         }
         drop(snapshot);
-        if items.len() == 0 || driver.now() >= stop_at {
+        if done == items.len() || driver.now() >= stop_at {
             break;
         }
         yield_now().await;
     }
-    if items.len() == 0 && !is_cut {
-        skipped.last.clear();
+    if let Some(last) = items[..done].last().filter(|_| done < items.len() || is_cut) {
+        skipped.last = last.sort_key.clone();
     }
     Ok(OwnerList { skipped: Some(skipped), unreadable, ..OwnerList::default() })
 }

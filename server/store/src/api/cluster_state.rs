@@ -206,6 +206,7 @@ impl Store {
     pub(super) fn enable_formats(&self, prepared: ClusterVersion) {
         if prepared >= ClusterVersion::OLDEST {
             for shard in self.shards() {
+                shard.indexes.may_mark_plain.fetch_or(prepared >= ClusterVersion::CONDITIONS, Ordering::Release);
                 shard.indexes.is_enabled.store(true, Ordering::Release);
                 shard.tables.current().mapping.state.compression.selection().is_allowed = true;
                 // The writer may have a feed to start.

@@ -154,10 +154,12 @@ impl IndexWalk {
                     self.expired.1 += 1;
                 }
                 Some(entry) if entry.is_expired(now) => {}
-                Some(entry) if entry.sort_key.is_empty() => selection.offer_key(&entry.store_key, &key[prefix.len()..]),
+                Some(entry) if entry.sort_key.is_empty() => {
+                    selection.offer_key(&entry.store_key, &key[prefix.len()..], entry.is_plain);
+                }
                 Some(entry) => {
                     key[..prefix.len() + CUT_BYTES].clone_into(&mut self.tie);
-                    selection.offer_key(&entry.store_key, entry.sort_key);
+                    selection.offer_key(&entry.store_key, entry.sort_key, entry.is_plain);
                 }
             }
             *visited += 1;

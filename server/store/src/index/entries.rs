@@ -5,8 +5,8 @@
 //!
 //! | kind | key | value, followed by a checksum of both |
 //! |---|---|---|
-//! | marker | `0x80`, scope | is complete u8, pruned until u64 |
-//! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut |
+//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64 |
+//! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut, or else `0x01` if the value is marked as plain |
 //! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
 //! | entry of a cache | scope (`0x83`, name, `0x00`), store key | store key, 0 u64 |
 //!
@@ -28,6 +28,9 @@ pub(crate) const MARKER: u8 = 0x80;
 const GROUP: u8 = 0x81;
 const BUCKET: u8 = 0x82;
 const CACHE: u8 = 0x83;
+
+/// Ends the entry of an item with a [plain](Summary::is_plain) value, which is counted without reading its record.
+const PLAIN: &[u8] = &[1];
 
 /// LMDB limits keys to 511 bytes. A sort key of this length or more is truncated ("cut"), and followed by its store
 /// key.
@@ -51,16 +54,20 @@ pub(crate) enum Scope {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) is_complete: bool,
+    /// Whether entries are marked as [`PLAIN`], which needs data format 8. A missing mark only costs time.
+    pub(crate) marks_plain: bool,
     /// Items that expire at or before this time may have had their entries pruned.
     pub(crate) pruned_until: u64,
 }
 
 /// The value of an entry.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Entry<'e> {
     pub(crate) store_key: StoreKey,
     pub(crate) expires: u64,
     /// The full sort key if it was truncated in the entry's key; otherwise empty.
     pub(crate) sort_key: &'e [u8],
+    pub(crate) is_plain: bool,
 }
 
 /// A record that was written or removed. `before` may be damaged.
@@ -133,12 +140,12 @@ impl Scope {
         }
         let (group, sort_key) = split_item(record.bucket, record.key)?;
         let prefix = self.group_prefix(record.bucket, group);
-        let (key, whole) = match sort_key.get(..CUT_BYTES) {
+        let (key, end) = match sort_key.get(..CUT_BYTES) {
             Some(cut) => ([&prefix, cut, &store_key.0].concat(), sort_key),
-            None => ([&prefix, sort_key].concat(), &[][..]),
+            None => ([&prefix, sort_key].concat(), if marker.marks_plain && record.is_plain { PLAIN } else { &[] }),
         };
         let is_live = record.live_at(marker.pruned_until.max(EXPIRES_EMPTIED)) > 0;
-        let value = is_live.then(|| seal(&key, &[&store_key.0, &record.expires.to_le_bytes(), whole]));
+        let value = is_live.then(|| seal(&key, &[&store_key.0, &record.expires.to_le_bytes(), end]));
         Some((key, value))
     }
 
@@ -152,21 +159,29 @@ impl Scope {
 
 impl Marker {
     pub(crate) fn encode(self, key: &[u8]) -> Bytes {
-        seal(key, &[&[self.is_complete.into()], &self.pruned_until.to_le_bytes()])
+        let flags = u8::from(self.is_complete) | u8::from(self.marks_plain) << 1;
+        seal(key, &[&[flags], &self.pruned_until.to_le_bytes()])
     }
 
     /// A damaged marker is as good as none.
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
-        let (is_complete, rest) = value.split_first().filter(|_| is_sound(key, value))?;
-        Some(Self { is_complete: *is_complete == 1, pruned_until: u64::from_le_bytes(*rest.first_chunk()?) })
+        let (flags, rest) = value.split_first().filter(|_| is_sound(key, value))?;
+        let pruned_until = u64::from_le_bytes(*rest.first_chunk()?);
+        Some(Self { is_complete: flags & 1 != 0, marks_plain: flags & 2 != 0, pruned_until })
     }
 }
 
 impl<'e> Entry<'e> {
     pub(crate) fn decode(value: &'e [u8]) -> Option<Self> {
         let (store_key, rest) = value.split_last_chunk::<8>()?.0.split_first_chunk()?;
-        let (expires, sort_key) = rest.split_first_chunk()?;
-        Some(Self { store_key: StoreKey(*store_key), expires: u64::from_le_bytes(*expires), sort_key })
+        let (expires, end) = rest.split_first_chunk()?;
+        let (sort_key, is_plain) = if end == PLAIN { (&[][..], true) } else { (end, false) };
+        Some(Self { store_key: StoreKey(*store_key), expires: u64::from_le_bytes(*expires), sort_key, is_plain })
+    }
+
+    /// Whether the second of two entries only adds the mark of a plain value to the first.
+    pub(crate) fn adds_mark(old: &'e [u8], new: &'e [u8]) -> bool {
+        Self::decode(old).zip(Self::decode(new)).is_some_and(|(old, new)| Self { is_plain: true, ..old } == new)
     }
 
     pub(crate) fn is_expired(&self, now: u64) -> bool {

@@ -28,6 +28,8 @@ pub(crate) struct Indexes {
     /// Whether indexes are allowed. They stay disabled while the directory can be opened by earlier releases, which
     /// would not maintain them.
     pub(crate) is_enabled: AtomicBool,
+    /// The same for the marks of plain values.
+    pub(crate) may_mark_plain: AtomicBool,
     /// True if the shard may have an index; false only if it certainly has none.
     pub(crate) exists: AtomicBool,
     /// Number of deleted entries that listings have skipped because no checkpoint has removed them yet.

@@ -29,7 +29,10 @@ use dynamo::{
 };
 use tempfile::TempDir;
 
-use super::entries::{Marker, Scope};
+use super::{
+    entries::{Marker, Scope},
+    jobs::Job,
+};
 use crate::{
     api::{listing::GroupWalk, store::Store},
     config::StoreConfig,
@@ -167,6 +170,11 @@ impl Fixture {
         keys.truncate(query.limit);
         assert_eq!(list.items.iter().map(|it| &it.sort_key[..]).collect::<Vec<_>>(), keys, "{query:?}");
         assert!(list.items.iter().all(|it| it.store_key == Some(query.address(it.sort_key.clone()).store_key)));
+        let is_plain = |key| match self.store.snapshot().record(key) {
+            ReplicaReply::Record(record) => record::summary_of_verified(&record).unwrap().is_plain,
+            other => panic!("{other:?}"),
+        };
+        assert!(list.items.iter().all(|it| !it.is_plain || is_plain(it.store_key.unwrap())), "{query:?}");
         visited
     }
 
@@ -304,6 +312,27 @@ fn no_index_is_built_before_the_directory_is_prepared() {
     node.settle();
     assert!(node.entries(&[]).is_empty());
     node.prepare().reopen(usize::MAX).wait_for_cheap(&page());
+}
+
+#[test]
+fn plain_values_are_marked_only_after_finalization_and_while_they_have_no_sibling() {
+    let node = Fixture::new();
+    node.put((0..1_000).map(item), 0);
+    node.wait_for_cheap(&page());
+    let plain = || node.walk(&page()).finish().items.iter().filter(|item| item.is_plain).count();
+    let scrub = || {
+        node.store.shard(0).request(Job::scrub());
+        node.settle();
+    };
+    scrub();
+    assert_eq!(plain(), 0);
+    node.store.prepare(ClusterVersion::CONDITIONS).unwrap();
+    scrub();
+    assert_eq!((plain(), node.check_list(&page())), (10, PAGE_COST));
+    node.write([node.merge(&item(3), 7, 1, 0)]);
+    assert_eq!((plain(), node.check_list(&page())), (9, PAGE_COST));
+    node.put([item(3)], 0);
+    assert_eq!(plain(), 10);
 }
 
 #[test]

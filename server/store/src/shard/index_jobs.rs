@@ -201,13 +201,17 @@ impl Step<'_> {
     }
 
     fn start(&self, job: &mut Job, marker: Option<Marker>) -> Result<Option<Marker>, ReadError> {
+        let marks_plain =
+            matches!(job.scope, Scope::Group(_)) && self.shard.indexes.may_mark_plain.load(Ordering::Acquire);
         let after;
         (job.phase, after) = match (self.is_worthwhile(&job.scope, marker.is_some())?, marker, job.purpose) {
             (false, None, _) | (true, Some(Marker { is_complete: true, .. }), Purpose::Review) => (Phase::Done, marker),
             (false, Some(_), _) => (Phase::RemoveAll, Some(Marker::default())),
-            (true, Some(_), Purpose::Scrub) => (Phase::RemoveStale, marker),
+            (true, Some(marker), Purpose::Scrub) => {
+                (Phase::RemoveStale, Some(Marker { marks_plain: marks_plain || marker.marks_plain, ..marker }))
+            }
             (true, _, _) if self.shard.gauges.pressure() != Pressure::Free => (Phase::Done, marker),
-            (true, _, _) => (Phase::RemoveStale, Some(Marker::default())),
+            (true, _, _) => (Phase::RemoveStale, Some(Marker { marks_plain, ..Marker::default() })),
         };
         (job.from, job.bytes) = (job.scope.prefix(), 0);
         Ok(after)
@@ -269,6 +273,7 @@ impl Step<'_> {
 
     fn add_missing(&mut self, job: &mut Job, marker: Marker) -> Result<Marker, ReadError> {
         let (Self { shard, view, changes }, mut is_blocked) = (self, false);
+        let (has_space, mut marked) = (shard.gauges.pressure() == Pressure::Free, 0);
         let prefix = if let Scope::Group(bits) = job.scope { bits.to_be_bytes().to_vec() } else { Vec::new() };
         let from = job.from.clone().max([&prefix[..], &[0]].concat());
         let is_own = |key: &[u8]| key.starts_with(&prefix);
@@ -293,12 +298,18 @@ impl Step<'_> {
                 match view.get(TREES, &key)? {
                     Some(old) if *old == *value => {}
                     Some(old) if !is_sound(&key, &old) => shard.report_damaged_index(),
+                    Some(old) if Entry::adds_mark(&old, &value) => {
+                        if has_space {
+                            marked += 1;
+                            changes.put(TREES, key[..].into(), Some(value));
+                        }
+                    }
                     Some(_) | None => changes.put(TREES, key[..].into(), Some(value)),
                 }
             }
             Ok(())
         })?;
-        if marker.is_complete && !changes.is_empty() {
+        if marker.is_complete && changes.len() > marked {
             tracing::warn!(shard = shard.number, entries = changes.len(), "an index lacks entries; rebuilding it");
             // First of all, because there may be no space for them.
             *changes = Changeset::default();

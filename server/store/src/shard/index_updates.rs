@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use dynamo::{
     ident::{GROUP_BITS, is_items_name},
     layout::bucket_of,
-    record,
+    record::{self, Summary},
 };
 
 use super::state::Shard;
@@ -75,9 +75,8 @@ fn update_entry(
     RecordChange { key, before, after }: &RecordChange,
 ) -> Result<bool, ReadError> {
     let [before, after] = [before, after].map(|it| it.as_ref().and_then(|it| record::summary(key, it).ok()));
-    let is_unchanged =
-        before.zip(after).is_some_and(|(old, new)| (old.live > 0) == (new.live > 0) && old.expires == new.expires);
-    if is_unchanged {
+    let outline = |it: Summary<'_>| (it.live > 0, it.expires, it.is_plain && marker.marks_plain);
+    if before.zip(after).is_some_and(|(old, new)| outline(old) == outline(new)) {
         return Ok(true);
     }
     let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);
