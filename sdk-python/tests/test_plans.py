@@ -294,3 +294,10 @@ def test_a_class_that_keeps_its_plan_is_collected() -> None:
     del kind
     gc.collect()
     assert reference() is None
+
+
+def test_an_integer_that_a_float_field_could_not_read_is_not_written():
+    reading = make_dataclass("Reading", [("level", float)])
+    with pytest.raises(TypeError, match="would round"):
+        codecs.model(reading).encode(reading(2**60))
+    assert codecs.model(reading, numbers="float").encode(reading(2**60)) == f'{{"level":{2**60}}}'

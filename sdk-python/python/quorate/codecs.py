@@ -87,7 +87,7 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
         encoded = _json.dumps(plain(value))
         # An instance may violate its own annotations, and storing it would break every reader.
         try:
-            _round_trip.check(value, decode(encoded.encode()), kind.__name__)
+            _round_trip.check(value, read(encoded.encode()), kind.__name__)
         except Exception as cause:
             raise TypeError(f"value: it could not be read back, so nothing was sent: {cause}") from cause
         return encoded
@@ -101,7 +101,8 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
                 _json.check_not_rounded(data, plain(value))
         return value
 
-    return _Functions(encode, decode if numbers == "float" else decode_exactly)
+    read = decode if numbers == "float" else decode_exactly
+    return _Functions(encode, read)
 
 
 class _Functions[T]:
