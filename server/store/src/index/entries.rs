@@ -85,6 +85,10 @@ impl RecordChange {
         Some(record.slice_ref(record::bucket(record)?))
     }
 
+    pub(crate) fn removes_unreadable(&self) -> bool {
+        self.after.is_none() && self.before.as_ref().is_some_and(|record| record::verify(&self.key, record).is_err())
+    }
+
     /// Whether an index or a ranking may depend on it. Overwrites of plain keys concern neither, unless they
     /// delete the key or bring it back.
     pub(crate) fn matters(before: Option<&Bytes>, after: Option<&Bytes>) -> bool {

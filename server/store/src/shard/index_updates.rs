@@ -28,6 +28,14 @@ const GAP_SAMPLING: u8 = 8;
 pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[RecordChange]) -> Result<(), ReadError> {
     let (mut markers, exists) = (Vec::new(), shard.indexes.exists.load(Ordering::Relaxed));
     for change in changes {
+        if exists && change.removes_unreadable() {
+            // Its entry can't be found without its sort key, and would still be counted.
+            let scope = Scope::Group(change.key.id().prefix(GROUP_BITS));
+            if marker(edit, &scope, &mut markers)?.is_some_and(|marker| marker.marks_plain) {
+                edit.delete(TREES, &scope.marker_key());
+                shard.report_damaged_index();
+            }
+        }
         // Sizes are checked for one new record in 256.
         let is_sampled = change.before.is_none() && change.key.0[31] == 0;
         let Some(bucket) = (exists || is_sampled).then(|| change.bucket()).flatten() else { continue };

@@ -153,6 +153,19 @@ fn an_unreadable_record_blocks_its_group_until_it_is_rebuilt() {
 }
 
 #[test]
+fn an_unreadable_record_that_is_given_up_is_no_longer_counted() {
+    let (node, store_key) = (Fixture::new(), item(3).store_key);
+    node.store.prepare(dynamo::upgrade::ClusterVersion::CONDITIONS).unwrap();
+    node.put((0..300).map(item), 0);
+    node.wait_for_cheap(&page());
+    node.harm_record(store_key);
+    let view = view(store_key.id().prefix(BITS));
+    node.write([WriteOperation::Rebuild { view, store_key, record: None, ballot_base: 0 }]);
+    assert!(node.walk(&page()).finish().items.iter().all(|it| it.is_plain && it.store_key != Some(store_key)));
+    node.wait_for_cheap(&page());
+}
+
+#[test]
 fn a_new_bucket_index_reports_unreadable_records_and_hides_none() {
     let node = Fixture::unprepared();
     node.put(keys("default", 0..300).chain(keys("small", 0..5)), 0);
