@@ -171,6 +171,7 @@ const STORE_RANKS: &[(&str, u8)] = &[
     ("config", 1),
     ("disk", 1),
     ("format", 1),
+    ("watch_waiters", 1),
     ("group_commit", 2),
     ("recent_reads", 2),
     ("recent_writes", 2),

@@ -21,7 +21,7 @@
 //! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads, prefetching, and compaction |
 //! | `lmdb` | tables, the page reader, the checks before a write, space accounting |
 //! | `group_commit`, `recent_writes`, `recent_reads` | the queue in front of a writer and its replies; the log that watches read; the reads that eviction considers |
-//! | `disk`, `format`, `config` | the file system and the read pool; byte formats without I/O; [`StoreConfig`] |
+//! | `disk`, `format`, `config`, `watch_waiters` | the file system and the read pool; byte formats without I/O; [`StoreConfig`]; the polls that wait for a write |
 //! | `error`, `limits`, `bug` | errors, shared limits, failpoints |
 //!
 //! # Invariants
@@ -58,6 +58,7 @@ mod scrub;
 mod shard;
 mod wal;
 pub mod wall_clock;
+mod watch_waiters;
 
 pub use api::{
     cluster_state::StoredCluster,
@@ -92,9 +93,10 @@ pub use index::ranking::Ranked;
 pub use limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX};
 pub use lmdb::space::Pressure;
 pub use recent_reads::RecentReads;
-pub use recent_writes::{RecentWrite, RecentWrites, Subscription, WatchedKeys};
+pub use recent_writes::{RecentWrite, RecentWrites, Subscription};
 pub use scrub::{full::ScrubReport, incremental::ScrubStep, progress::ScrubProgress};
 pub use shard::view_feed::ViewFeed;
+pub use watch_waiters::WatchedKeys;
 
 #[cfg(test)]
 mod tests;

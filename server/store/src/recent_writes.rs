@@ -3,8 +3,6 @@
 //! The log is in memory. Closing the store saves it to a file, and the next start continues it, so that a graceful
 //! restart leaves no gap. After a crash there is no file, and a new log begins.
 
-mod waiters;
-
 use std::{
     fs,
     io::{self, Write},
@@ -26,9 +24,12 @@ use dynamo::{
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use self::waiters::WatchedKeys;
-use self::waiters::{Waiter, Waiters};
-use crate::{disk::filesystem, error::OpenError, wall_clock::wall_ms};
+use crate::{
+    disk::filesystem,
+    error::OpenError,
+    wall_clock::wall_ms,
+    watch_waiters::{Waiter, Waiters, WatchedKeys},
+};
 
 /// Name of the file in the store's folder that holds the saved log: the encoded log, then its checksum.
 const FILE: &str = "recent-writes";

@@ -26,7 +26,7 @@ pub struct WatchedKeys {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
+pub(crate) struct Waiters {
     of_bucket: BTreeMap<Bytes, Prefixes>,
     of_all: Prefixes,
     /// The number of waiters that were ever added.
@@ -34,12 +34,12 @@ pub(super) struct Waiters {
 }
 
 #[derive(Debug)]
-pub(super) struct Waiter {
+pub(crate) struct Waiter {
     number: u64,
     keys: WatchedKeys,
     /// The position of the first write of its keys. With that it leaves the index.
-    pub(super) first: OnceLock<u64>,
-    pub(super) wake: Notify,
+    pub(crate) first: OnceLock<u64>,
+    pub(crate) wake: Notify,
 }
 
 /// Waiters by prefix, and then by number.
@@ -58,7 +58,7 @@ impl WatchedKeys {
 }
 
 impl Waiters {
-    pub(super) fn add(&mut self, keys: WatchedKeys) -> Arc<Waiter> {
+    pub(crate) fn add(&mut self, keys: WatchedKeys) -> Arc<Waiter> {
         self.added += 1;
         let waiter = Arc::new(Waiter { number: self.added, keys, first: OnceLock::new(), wake: Notify::new() });
         let prefixes = match &waiter.keys.bucket {
@@ -69,7 +69,7 @@ impl Waiters {
         waiter
     }
 
-    pub(super) fn remove(&mut self, waiter: &Waiter) {
+    pub(crate) fn remove(&mut self, waiter: &Waiter) {
         let Some(name) = &waiter.keys.bucket else { return self.of_all.remove(waiter) };
         let Some(prefixes) = self.of_bucket.get_mut(name) else { return };
         prefixes.remove(waiter);
@@ -79,7 +79,7 @@ impl Waiters {
     }
 
     /// Moves the waiters for a write to `woken`, and gives them its position.
-    pub(super) fn take(&mut self, write: &LoggedWrite, position: u64, woken: &mut Vec<Arc<Waiter>>) {
+    pub(crate) fn take(&mut self, write: &LoggedWrite, position: u64, woken: &mut Vec<Arc<Waiter>>) {
         if self.is_empty() {
             return;
         }
@@ -94,7 +94,7 @@ impl Waiters {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.of_bucket.is_empty() && self.of_all.0.is_empty()
     }
 }
