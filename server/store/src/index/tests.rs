@@ -331,8 +331,9 @@ fn plain_values_are_marked_only_after_finalization_and_while_they_have_no_siblin
     assert_eq!((plain(), node.check_list(&page())), (10, PAGE_COST));
     node.write([node.merge(&item(3), 7, 1, 0)]);
     assert_eq!((plain(), node.check_list(&page())), (9, PAGE_COST));
-    node.put([item(3)], 0);
-    assert_eq!(plain(), 10);
+    node.delete([item(4)]);
+    node.put([item(4)], 0);
+    assert_eq!((plain(), node.check_list(&page())), (9, PAGE_COST));
 }
 
 #[test]
