@@ -87,22 +87,27 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
         encoded = _json.dumps(plain(value))
         # An instance may violate its own annotations, and storing it would break every reader.
         try:
-            _round_trip.check(value, read(encoded.encode()), kind.__name__)
+            data = encoded.encode()
+            _round_trip.check(value, decoded := decode(data), kind.__name__)
+            if numbers != "float":
+                check_exact(data, decoded)
         except Exception as cause:
             raise TypeError(f"value: it could not be read back, so nothing was sent: {cause}") from cause
         return encoded
 
-    def decode_exactly(data: bytes) -> T:
-        value = decode(data)
+    def check_exact(data: bytes, value: T) -> None:
         if inexact := inexact_numbers(data):
             # Most such numbers are large integers, which integer fields keep as they are.
             written = plan().write(value) or ""
             if sorted(inexact) != sorted(inexact_numbers(written.encode())):
                 _json.check_not_rounded(data, plain(value))
+
+    def decode_exactly(data: bytes) -> T:
+        value = decode(data)
+        check_exact(data, value)
         return value
 
-    read = decode if numbers == "float" else decode_exactly
-    return _Functions(encode, read)
+    return _Functions(encode, decode if numbers == "float" else decode_exactly)
 
 
 class _Functions[T]:
