@@ -159,6 +159,7 @@ fn an_unreadable_record_that_is_given_up_is_no_longer_counted() {
     node.put((0..300).map(item), 0);
     node.wait_for_cheap(&page());
     node.harm_record(store_key);
+    let node = node.reopen(usize::MAX);
     let view = view(store_key.id().prefix(BITS));
     node.write([WriteOperation::Rebuild { view, store_key, record: None, ballot_base: 0 }]);
     assert!(node.walk(&page()).finish().items.iter().all(|it| it.is_plain && it.store_key != Some(store_key)));
