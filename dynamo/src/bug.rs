@@ -187,6 +187,10 @@ pub enum Bug {
     DeleteWithoutOwner,
     /// The write of an update is stored although its coordinator holds a version that the update has not read.
     UpdateIgnoresUnseenVersion,
+    /// A record does not show that it has pruned a version, so the retry of an update concludes that it was never stored.
+    PruningLeavesNoMark,
+    /// The retry of an update concludes that it was never stored, although another coordinator may have removed it.
+    UpdateTrustsOtherCoordinator,
     /// An update keeps the TTL of a value that had been deleted or had expired.
     EndedTtlInherited,
     /// The autopilot waits for a newcomer's join delay even after it has passed.

@@ -8,7 +8,7 @@ use crate::{
     bug::{self, Bug},
     hlc,
     operation::{ErrorCode, Failure, inherited_expiry},
-    version::{Object, SPENT_MAX, Version, guard::Memory},
+    version::{CausalContext, Object, SPENT_MAX, Version, guard::Memory},
 };
 
 /// Checks the condition of a write that the replica does not recognize as a retry, if it has one.
@@ -18,7 +18,9 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Resul
     if object.versions.iter().any(is_unseen) && !bug::is_on(Bug::UpdateIgnoresUnseenVersion) {
         let message = "another client has written the key since this update read it; nothing was written. Try again";
         let conflict = Failure::new(ErrorCode::Conflict, message);
-        let is_certain = condition.retried_since.is_none_or(|since| remembers(object, since, memory));
+        let is_certain = condition
+            .retried_since
+            .is_none_or(|since| remembers(object, since, memory) && lists_every_removal(object, &seen.context));
         return Err(if is_certain { conflict } else { conflict.after_another() });
     }
     // A touch adds no version, so it may have moved the expiry that the write inherits.
@@ -67,4 +69,13 @@ fn is_inherited(expires: u64) -> bool {
 fn remembers(object: &Object, since: u64, memory: Memory) -> bool {
     let is_complete = object.spent.len() < SPENT_MAX.min(memory.spent_max);
     since != 0 && (is_complete || object.spent.last().is_some_and(|oldest| oldest.clock < since))
+}
+
+/// Whether each version that was written since a read, and is gone, has entered the list of overwritten operations.
+///
+/// A pruned one has not. Nor has one that another replica removed without ever holding it, under a context that covered
+/// it but no longer showed it. That takes a second actor, because the first holds every version that it mints.
+fn lists_every_removal(object: &Object, seen: &CausalContext) -> bool {
+    let writers = object.context.iter().filter(|(actor, seq)| *seq > seen.seen(*actor)).count();
+    !object.has_pruned() && (writers <= 1 || bug::is_on(Bug::UpdateTrustsOtherCoordinator))
 }

@@ -6,17 +6,25 @@
 //! pruned versions, so every other replica, of any release, drops them as if they had been overwritten. A version is
 //! pruned only in favor of one that is higher in a total order, so replicas that prune concurrently never drop each
 //! other's survivors. For the same reason, pruned writes are not recorded as overwritten: that would also drop the
-//! duplicates that their retries created, which may be the survivors elsewhere. Before a replica drops a sibling with a
-//! TTL, it reads from the other owners, since it may have missed an extension of that TTL.
+//! duplicates that their retries created, which may be the survivors elsewhere. One entry only marks the list
+//! of overwritten operations as incomplete. Before a replica drops a sibling with a TTL, it reads from the other owners,
+//! since it may have missed an extension of that TTL.
 
 use alloc::vec::Vec;
 
-use super::{Content, Dot, Object, SPENT_MAX, Version};
-use crate::layout::ConflictRule;
+use super::{Content, Dot, Object, OverwrittenOperation, SPENT_MAX, Version};
+use crate::{
+    bug::{self, Bug},
+    layout::ConflictRule,
+};
 
 /// How many of the newest shadowed versions are kept if the limits allow. This gives their writes the same retry
 /// deduplication window as overwritten ones.
 pub const HIDDEN_KEPT: usize = SPENT_MAX;
+
+/// Stands for all pruned writes among the overwritten operations. Every release merges and evicts it like the
+/// fingerprint of a write.
+const PRUNED_MARK: u64 = u64::MAX;
 
 /// A version that is about to be minted, and has no dot yet.
 #[derive(Clone, Copy, Debug)]
@@ -39,8 +47,25 @@ impl Object {
             if dropped >= surplus && has_room(self) {
                 return;
             }
-            self.versions.retain(|version| version.dot != dot);
+            self.discard(|version| version.dot == dot);
         }
+    }
+
+    /// Drops versions that no write has replaced. Returns whether there were any.
+    pub fn discard(&mut self, is_dropped: impl Fn(&Version) -> bool) -> bool {
+        let dropped = self.versions.extract_if(.., |version| is_dropped(version));
+        let Some(clock) = dropped.map(|version| version.clock).max() else { return false };
+        if !bug::is_on(Bug::PruningLeavesNoMark) {
+            let clock = self.spent.first().map_or(clock, |latest| latest.clock.max(clock));
+            self.remember(OverwrittenOperation { clock, hash: PRUNED_MARK });
+            self.forget_spent();
+        }
+        true
+    }
+
+    /// Whether a version was pruned during the time that the list of overwritten operations covers.
+    pub(crate) fn has_pruned(&self) -> bool {
+        self.is_spent(PRUNED_MARK)
     }
 
     /// Drops the bytes of the values that have expired at `clock`. Their versions remain as tombstones with an expiry,

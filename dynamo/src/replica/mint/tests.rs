@@ -14,6 +14,7 @@ use crate::{
     },
     hlc,
     ident::OpId,
+    layout::ConflictRule,
     operation::{Address, ErrorCode, Failure, inherited_expiry, value_hash},
     record,
     replica::{Actors, Condition, Nonce, UpdateTerms, WriteFencing, update},
@@ -302,6 +303,40 @@ fn a_retried_update_that_the_record_may_have_forgotten_is_in_doubt() {
         doubts.push(mint_on(&mut object, &mut actors, retry.clone()).unwrap_err().maybe_applied);
     }
     assert_eq!(doubts, [false, false, false, true]);
+}
+
+#[test]
+fn a_retried_update_whose_version_was_pruned_is_in_doubt() {
+    assert_noticed(Bug::PruningLeavesNoMark, || {
+        let (mut object, mut actors) = (Object::new(), Actors::new(Nonce([1; 32])));
+        let update = write(100, context_of(&object), 10);
+        mint_on(&mut object, &mut actors, conditional(update.clone(), None)).unwrap();
+        for operation in 1..=10 {
+            let put = write(operation, MintBasis::Beside, 10 + operation);
+            mint_on(&mut object, &mut actors, Write { rule: ConflictRule::LastWriterWins, ..put }).unwrap();
+        }
+        assert!(!operations(&object).contains(&100));
+        let conflict = mint_on(&mut object, &mut actors, conditional(update, Some(hlc::clock_of(10)))).unwrap_err();
+        assert_eq!((conflict.code, conflict.maybe_applied), (ErrorCode::Conflict, true));
+    });
+}
+
+#[test]
+fn a_retried_update_that_another_coordinator_may_have_removed_is_in_doubt() {
+    assert_noticed(Bug::UpdateTrustsOtherCoordinator, || {
+        let mut replicas = Replicas::new();
+        let basis = context_of(&replicas.objects[0]);
+        replicas.put(0, 100, basis.clone(), 10, 0);
+        replicas.objects[1] = replicas.objects[0].clone();
+        replicas.put(1, 1, MintBasis::Local, 20, 0);
+        // The third replica has missed both writes, and this context shows only the second.
+        replicas.put(2, 2, context_of(&replicas.objects[1]), 30, 0);
+        let mut object = merged([&replicas.objects[0], &replicas.objects[2]]);
+        assert_eq!(operations(&object), [2].into());
+        let retry = conditional(write(100, basis, 40), Some(hlc::clock_of(10)));
+        let conflict = mint_on(&mut object, &mut replicas.actors[0], retry).unwrap_err();
+        assert_eq!((conflict.code, conflict.maybe_applied), (ErrorCode::Conflict, true));
+    });
 }
 
 #[test]

@@ -15,6 +15,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I1, Bug::StripTrustsStaleCopy, 0),
     (Invariant::I1, Bug::ReapHiddenAtOnce, 1),
     (Invariant::I2, Bug::DenyPartialWrite, 2),
+    (Invariant::I2, Bug::PruningLeavesNoMark, 0),
     (Invariant::I3, Bug::ReuseDotAfterForgetting, 0),
     (Invariant::I3, Bug::ReapForgetsFence, 3),
     (Invariant::I3, Bug::ReapChanged, 0),

@@ -23,6 +23,14 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::CallsOvertake => (plan.has_pipelines, plan.strong.old_clients) = (true, 0),
         Bug::RetryNotPinned => {}
         Bug::UpdateIgnoresUnseenVersion => (plan.has_updates, plan.mix.over) = (true, 40),
+        // The reply to an update must be late, and a put that replaces nothing must prune its version before the retry.
+        Bug::PruningLeavesNoMark => {
+            (plan.has_updates, plan.mix.over, plan.mix.beside, plan.think_ms) = (true, 200, 40, 600);
+            (plan.faults, plan.limits.memory, plan.limits.siblings_max) = (Faults::NONE, Memory::DEFAULT, 1);
+            plan.faults.set(Fault::Clog, 300);
+            plan.faults.set(Fault::Reorder, 100);
+            plan.timeout_ms = 600;
+        }
         // Some clients must reach two nodes, but no owner.
         Bug::FallbacksReportAbsence | Bug::DeleteWithoutOwner => {
             plan = Plan { nodes: 7, founders: 7, replicas: 2, keys: 8, faults: Faults::NONE, ..Plan::new(seed) };

@@ -633,6 +633,12 @@ fn the_retries_of_two_released_clients_may_remove_each_other_beside_a_sibling() 
 }
 
 #[test]
+fn a_retried_update_does_not_deny_an_attempt_whose_version_was_pruned() {
+    let plan = Options { is_ring: true, ..options() }.recorded_plan(93_100_190).with_cluster_time();
+    sound(Plan { operations: 280, ..plan });
+}
+
+#[test]
 fn a_feed_does_not_owe_a_write_that_one_old_and_one_new_owner_have() {
     sound(Options { is_ring: true, ..options() }.recorded_plan(64_040_022));
 }

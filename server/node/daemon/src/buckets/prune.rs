@@ -138,13 +138,13 @@ fn address_of(record: &Record) -> Address {
 
 /// Returns whether there were any. A counter, set or map loses only to a plain value that never expires.
 fn discard_losers(object: &mut Object) -> bool {
-    let (winner, count) = (object.plain_winner().map(|winner| winner.dot), object.versions.len());
+    let winner = object.plain_winner().map(|winner| winner.dot);
     let keeps_states = object.plain_winner().is_none_or(|winner| winner.expires != 0);
-    object.versions.retain(|version| {
+    object.discard(|version| {
         let is_delete = version.content.bytes().is_none() || version.is_emptied();
-        is_delete || winner == Some(version.dot) || keeps_states && version.is_state()
-    });
-    object.versions.len() < count
+        let is_kept = is_delete || winner == Some(version.dot) || keeps_states && version.is_state();
+        !is_kept
+    })
 }
 
 /// An operation that copies a record to a majority without changing it: an atomic read, or, to reach other regions, a
