@@ -95,6 +95,8 @@ pub enum Bug {
     RegisterRetryAppliedTwice,
     /// A read of a register is answered with the highest value although the owners differ.
     RegisterReadWithoutAgreement,
+    /// A batch of strong gets takes any record of another owner for a vote for this node's value.
+    BatchIgnoresVote,
     /// A lane is evicted without raising the watermark.
     EvictionKeepsWatermark,
     /// A client gives a write a new stamp although an earlier attempt may have been applied.
@@ -201,6 +203,8 @@ pub enum Bug {
     RegionJoinNeverEnds,
     /// Emptying a bucket skips the keys that have siblings.
     EmptyingSkipsSiblings,
+    /// A shortened TTL overrides an expiry that was set after it, by a clock that is behind.
+    ReplacedTtlOverrides,
 }
 
 /// Whether this failpoint is switched on.

@@ -3,7 +3,8 @@
 //!
 //! The later expiry wins, unless it is outdated: a replica that has missed a change of the TTL still writes the old
 //! expiry, or none, into its versions. So a state records when its expiry was set, and when it was last shortened.
-//! The records are marks of reserved lanes, which every release can store and join.
+//! The records are marks of reserved lanes, which every release can store and join. Their clocks must not reverse the
+//! order of a shortened TTL and a write that has seen it, because that write's clock may be behind.
 //!
 //! A replica that has missed the end of a key writes the old expiry too. If its update has no TTL of its own, merging
 //! lifts that expiry, because the update belongs to a new incarnation ([`Object::lift_ended_ttls`]).
@@ -36,7 +37,8 @@ pub(super) struct Expiry {
     end: u64,
     /// False if the key never expires only because no update has given it a TTL.
     is_set: bool,
-    /// The clock of the write that set it. If none did: of the last version of the key's earlier incarnations.
+    /// When it was set ([`State::set_expiry`]). If it never was: the clock of the last version of the key's earlier
+    /// incarnations.
     clock: u64,
 }
 
@@ -52,7 +54,7 @@ pub(super) struct Lifetime {
 
 impl Expiry {
     /// `expires` is 0 for never, as in a version.
-    pub(super) fn set(expires: u64, clock: u64) -> Self {
+    fn set(expires: u64, clock: u64) -> Self {
         Self { end: if expires == 0 { NEVER } else { expires }, is_set: true, clock }
     }
 
@@ -79,7 +81,7 @@ impl Lifetime {
     /// A touch, a restore and an older release set a version's expiry without a mark, so it counts as set by that
     /// version.
     pub(super) fn of(version: &Version, state: &State) -> Self {
-        let own = Expiry::set(version.expires, version.clock);
+        let own = state.set_expiry(version.expires, version.clock);
         let decode = |mark: &Mark| match mark.operation.sequence {
             0 => Expiry::unset(mark.tick),
             end => Expiry::set(end, mark.tick),
@@ -90,8 +92,7 @@ impl Lifetime {
             EXPIRES_LIFTED => Expiry::unset(recorded.map(|it| it.clock).max().unwrap_or(0)),
             _ => recorded.filter(|it| it.end == own.end && version.op_id.is_none()).max().unwrap_or(own),
         };
-        let shortened = state.lane(SHORTENED_LANE).map(|mark| mark.tick).max().unwrap_or(0);
-        Self { expiry, shortened, is_recorded }
+        Self { expiry, shortened: state.shortened_at(), is_recorded }
     }
 
     /// Whether it has an earlier expiry than the other, and has replaced the other's.
@@ -105,8 +106,8 @@ impl Lifetime {
 
     /// The expiry that applies to a version with this lifetime and this clock, beside the `others`. A version that was
     /// written after an overriding expiry keeps its own, because that update belongs to the next incarnation.
-    pub(super) fn among(&self, others: &[Self], clock: u64) -> Expiry {
-        let overriding = others.iter().filter(|other| other.overrides(self) && clock < other.expiry.end);
+    pub(super) fn among<'l>(&self, others: impl Iterator<Item = &'l Self>, clock: u64) -> Expiry {
+        let overriding = others.filter(|other| other.overrides(self) && clock < other.expiry.end);
         overriding.map(|other| other.expiry).min().unwrap_or(self.expiry)
     }
 
@@ -163,6 +164,17 @@ impl State {
             && content.any(|entry| !other.has_seen(entry.dot))
     }
 
+    /// The expiry that a write with this clock gives it. It is not dated before the shortened TTL that it replaces,
+    /// which concurrent versions may still have.
+    pub(super) fn set_expiry(&self, expires: u64, clock: u64) -> Expiry {
+        let replaced = if bug::is_on(Bug::ReplacedTtlOverrides) { 0 } else { self.shortened_at() };
+        Expiry::set(expires, clock.max(replaced))
+    }
+
+    fn shortened_at(&self) -> u64 {
+        self.lane(SHORTENED_LANE).map(|mark| mark.tick).max().unwrap_or(0)
+    }
+
     /// When an empty state lost its TTL. Removing the last entry is no delete, and keeps the record of the TTL.
     pub(super) fn deleted_at(&self) -> Option<u64> {
         self.lane(SET_LANE).filter(|mark| mark.operation.sequence == 0).map(|mark| mark.tick).max()
@@ -171,6 +183,11 @@ impl State {
     /// The [`Lifetime::ending`]s that it remembers.
     pub(super) fn endings(&self) -> impl Iterator<Item = Lifetime> {
         self.lane(ENDED_LANE).map(|mark| Lifetime::ended(mark.operation.sequence, mark.tick))
+    }
+
+    /// Whether it was written without knowing of this ending. Otherwise its expiry already takes that into account.
+    pub(super) fn has_missed(&self, ending: &Lifetime) -> bool {
+        self.endings().all(|known| known != *ending) || bug::is_on(Bug::ReplacedTtlOverrides)
     }
 
     /// Records the expiry after an attempt that was just applied, and the latest of the `endings`. `before` is `None`
@@ -192,7 +209,7 @@ impl State {
             self.replace_lane(SETTER_LANE, dot, 0, 0);
         }
         if before.is_some_and(|before| expiry.end < before.end) {
-            self.replace_lane(SHORTENED_LANE, dot, 0, expiry.clock);
+            self.replace_lane(SHORTENED_LANE, dot, 0, attempt.clock);
         }
         if let Some(ending) = endings.iter().max_by_key(|it| (it.shortened, it.expiry)) {
             self.replace_lane(ENDED_LANE, dot, ending.expiry.end, ending.shortened);

@@ -185,9 +185,10 @@ impl JoinedState {
         }
         joined.endings = parts.iter().flat_map(|part| part.state.endings()).collect();
         let with_content = parts.iter().filter(|part| !part.version.is_emptied());
-        let lifetimes: Vec<Lifetime> = with_content.map(|part| part.lifetime).chain(joined.endings.clone()).collect();
+        let lifetimes: Vec<Lifetime> = with_content.map(|part| part.lifetime).collect();
         for part in &mut parts {
-            part.expiry = part.lifetime.among(&lifetimes, part.version.clock);
+            let missed = joined.endings.iter().filter(|ending| part.state.has_missed(ending));
+            part.expiry = part.lifetime.among(lifetimes.iter().chain(missed), part.version.clock);
         }
         joined.expired =
             parts.extract_if(.., |part| part.expiry.has_passed(now) && !part.version.is_emptied()).collect();
@@ -291,7 +292,7 @@ impl JoinedState {
             _ if is_new && clears && self.state.kind().is_none() => Expiry::unset(attempt.clock),
             Some(kept) if expires == 0 || !is_new => kept,
             None if expires == 0 => Expiry::unset(last_clock),
-            Some(_) | None => Expiry::set(expires, attempt.clock),
+            Some(_) | None => self.state.set_expiry(expires, attempt.clock),
         };
         self.state.record_expiry(attempt, expiry_before, expiry, &endings);
         self.state.record_fallback_put(update, attempt);

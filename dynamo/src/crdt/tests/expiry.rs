@@ -43,6 +43,18 @@ fn attempt(object: &mut Object, replica: &mut Replica, update: &Update, is_retry
     object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock: now, expires, content });
 }
 
+fn touch(object: &mut Object, replica: &mut Replica, now: u64, expires: u64) {
+    let Updated { content, expires, kept, .. } = JoinedState::of(object, now).touch(now, expires);
+    object.versions = kept;
+    object.add(Version {
+        dot: replica.attempt(OpId::NONE, false).dot,
+        op_id: OpId::NONE,
+        clock: now,
+        expires,
+        content,
+    });
+}
+
 /// The number of additions that a read finds, and their expiry.
 fn found(object: &Object, kind: Kind, now: u64) -> Option<(usize, u64)> {
     let joined = JoinedState::of(object, now);
@@ -292,4 +304,62 @@ fn a_removal_after_a_missed_delete_does_not_make_a_concurrent_addition_permanent
     object.merge(&current);
     object.merge(&apart);
     assert_eq!([800, 900].map(|now| found(&object, Kind::Set, now).is_some()), [true, false]);
+}
+
+/// Ways to give a key the expiry 9,000 by a clock that reads 150.
+const EXTENSIONS: [fn(&mut Object, &mut Replica, Kind); 2] = [
+    |object, replica, _| touch(object, replica, 150, 9_000),
+    |object, replica, kind| attempt(object, replica, &Update { kind, changes: Vec::new() }, false, (150, 9_000)),
+];
+
+/// A key with one addition, whose TTL was shortened at 500, to expire at 600.
+fn shortened(kind: Kind) -> ([Replica; 2], Object) {
+    let ([mut a, b], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+    mint(&mut object, &mut a, &addition(kind, "first"), 100, 5_000);
+    expire(&mut object, &mut a, kind, 500, 600);
+    ([a, b], object)
+}
+
+#[test]
+fn the_end_of_an_earlier_incarnation_does_not_undo_an_extension_by_a_clock_that_is_behind() {
+    assert_noticed(Bug::ReplacedTtlOverrides, || {
+        for (kind, extend) in KINDS.into_iter().flat_map(|kind| EXTENSIONS.map(|it| (kind, it))) {
+            let ([mut a, mut b], mut object) = shortened(kind);
+            mint(&mut object, &mut a, &addition(kind, "new"), 700, 800);
+            object.versions.retain(|version| !version.is_expired(700));
+            extend(&mut object, &mut b, kind);
+            assert_eq!(found(&object, kind, 150), Some((1, 9_000)));
+            mint(&mut object, &mut a, &addition(kind, "newer"), 550, 0);
+            assert_eq!([8_999, 9_000].map(|now| found(&object, kind, now)), [Some((2, 9_000)), None]);
+        }
+    });
+}
+
+#[test]
+fn the_end_of_an_earlier_incarnation_does_not_apply_after_a_delete_by_a_clock_that_is_behind() {
+    for kind in KINDS {
+        let ([mut a, mut b], mut object) = shortened(kind);
+        mint(&mut object, &mut a, &addition(kind, "new"), 700, 800);
+        attempt(&mut object, &mut b, &Update { kind, changes: vec![Change::Clear] }, false, (150, 0));
+        mint(&mut object, &mut b, &addition(kind, "lasting"), 160, 0);
+        assert_eq!(found(&object, kind, 9_000), Some((1, 0)));
+    }
+}
+
+#[test]
+fn a_replica_that_missed_an_extension_by_a_clock_that_is_behind_does_not_undo_it() {
+    assert_noticed(Bug::ReplacedTtlOverrides, || {
+        for (kind, extend) in KINDS.into_iter().flat_map(|kind| EXTENSIONS.map(|it| (kind, it))) {
+            let ([mut a, mut b], mut stale) = shortened(kind);
+            let mut object = stale.clone();
+            extend(&mut object, &mut b, kind);
+            mint(&mut stale, &mut a, &addition(kind, "stale"), 510, 0);
+            for count in [2, 3] {
+                let mut merged = object.clone();
+                merged.merge(&stale);
+                assert_eq!(found(&merged, kind, 8_999), Some((count, 9_000)));
+                mint(&mut object, &mut b, &addition(kind, "next"), 550, 0);
+            }
+        }
+    });
 }

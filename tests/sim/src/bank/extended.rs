@@ -53,6 +53,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (extended.expiring, plan.levels) = (500, Levels { one: 1, ..QUORUM });
             DOUBTS
         }
+        // A key expires after its TTL was shortened, starts over, and is touched by a clock that has gone back.
+        Bug::ReplacedTtlOverrides => {
+            (extended.expiring, extended.touches) = (1_000, 300);
+            &[(Fault::ClockJump, 1_000)]
+        }
         Bug::TouchRevivesExpired => {
             (extended.typed, extended.touches, plan.expiring, plan.mix.put) = (0, 400, 1_000, 2);
             &[(Fault::Crash, 2_000)]

@@ -65,8 +65,10 @@ impl Oracle {
         let mut overridden = self.at_earliest(key, lives, known);
         for (number, life) in &mut overridden {
             let clock = self.keys[key].minted[*number].clock;
+            // A version comes after the shortened TTLs that it has seen, even if its clock is behind.
+            let written = clock.max(self.ttl(key, *number).shortened_high);
             let overriding = lives.iter().filter(|(other, its)| {
-                its.low > EXPIRES_EMPTIED && clock < its.low && clock < self.ttl(key, *other).shortened_low
+                its.low > EXPIRES_EMPTIED && clock < its.low && written < self.ttl(key, *other).shortened_low
             });
             life.high = overriding.map(|(_, its)| its.high).fold(life.high, u64::min);
             life.low = life.low.min(life.high);

@@ -715,6 +715,12 @@ fn a_pipelined_put_may_return_as_a_sibling_once_its_pins_have_overflowed() {
 }
 
 #[test]
+fn a_touch_of_a_set_holds_after_the_clock_has_gone_back_before_a_shortened_ttl() {
+    let plan = Options { is_extended: true, ..options() }.recorded_plan(93_100_526);
+    sound(plan.with_expires().with_cold_reads().with_cluster_time());
+}
+
+#[test]
 fn a_watch_that_reads_one_vote_delivers_a_strong_put_that_was_touched_since() {
     let options = Options { is_strong: true, is_extended: true, ..options() };
     for seed in [98_013, 98_758] {
