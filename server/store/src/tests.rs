@@ -1,7 +1,8 @@
 //! Store tests that need access to its internals, mostly to modify the LMDB tables without the store's knowledge.
 
 use std::{
-    fs,
+    fs, iter,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -30,9 +31,11 @@ use crate::{
     },
     limits::MAP_BYTES,
     lmdb::{
+        guard,
         packing_writer::RecordChanges,
-        schema::{RECORDS, Table},
+        schema::{METADATA, RECORDS, Table},
         tables::Tables,
+        traits::Journalled,
     },
 };
 
@@ -326,4 +329,24 @@ fn only_a_store_that_has_resumed_its_writers_releases_them() {
     for _ in 0..2 {
         assert!(!open(snapshot.path()).claim_writers().unwrap());
     }
+}
+
+#[test]
+fn an_older_copy_that_arrives_during_a_commit_is_noticed() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let tables = store.shard(0).tables.current();
+    let (path, headers_bytes) = (&tables.mapping().path, 2 * tables.mapping().page_bytes);
+    let older = fs::read(path).unwrap();
+    for number in 0..3 {
+        put(&store, number..number + 1, 1);
+        store.shard(0).queue.wait_for_checkpoint();
+    }
+    let checked = guard::check_before_write(&*tables, iter::empty()).unwrap();
+    let mut transaction = tables.env.write_txn().unwrap();
+    tables.table(METADATA).put(&mut transaction, b"any", b"value").unwrap();
+    fs::File::options().write(true).open(path).unwrap().write_all_at(&older[..headers_bytes], 0).unwrap();
+    transaction.commit().unwrap();
+    checked.committed(&*tables);
+    assert!(guard::is_overwritten(&*tables));
 }

@@ -46,6 +46,8 @@ const SOUND: u8 = 0;
 const DAMAGED: u8 = 1;
 const FAILED: u8 = 2;
 
+const FAILURE_MESSAGE: &str = "the store failed: it is read-only until the node restarts";
+
 impl SharedHealth {
     pub(crate) fn with_marker(marker: PathBuf) -> Self {
         Self { marker: Some(marker), ..Self::default() }
@@ -78,10 +80,10 @@ impl SharedHealth {
     }
 
     /// Records damage; `part` names the part of the store in the log. A failed part that turns out to be damaged counts
-    /// as damaged, which is the stricter of the two.
+    /// as damaged, which is the stricter of the two. A known loss stays the description, because it explains the damage.
     pub(crate) fn damaged(&self, part: impl Display, what: impl Into<String>) {
-        let what = what.into();
         let mut health = self.health.lock();
+        let what = self.loss().map_or_else(|| what.into(), str::to_owned);
         if !matches!(*health, Health::Damaged(_)) {
             tracing::error!(%part, what, "the store is damaged: it is read-only now; restart the node to repair it, and replace the node if \
                  the damage persists");
@@ -93,10 +95,22 @@ impl SharedHealth {
         }
     }
 
-    /// Records that a file is no longer at its path, as [`crate::error::lost`] describes it.
+    /// Records that a file is no longer at its path, as [`crate::error::lost`] describes it. This replaces the
+    /// description of an earlier problem, which may have been a symptom.
     pub(crate) fn lost(&self, part: impl Display, what: &str) {
+        let mut health = self.health.lock();
+        if self.loss().is_some() {
+            return;
+        }
+        tracing::error!(%part, what, "{FAILURE_MESSAGE}");
+        if matches!(*health, Health::Damaged(_)) {
+            *health = Health::Damaged(what.to_owned());
+        } else {
+            *health = Health::Failed(what.to_owned());
+            self.level.store(FAILED, Ordering::Release);
+        }
+        // Last, so that whoever reports the loss also finds the part unsound.
         self.loss.get_or_init(|| what.to_owned());
-        self.failed(part, what);
     }
 
     /// What [`Self::lost`] has recorded.
@@ -109,7 +123,7 @@ impl SharedHealth {
         let what = what.into();
         let mut health = self.health.lock();
         if matches!(*health, Health::Sound) {
-            tracing::error!(%part, what, "the store failed: it is read-only until the node restarts");
+            tracing::error!(%part, what, "{FAILURE_MESSAGE}");
             *health = Health::Failed(what);
             self.level.store(FAILED, Ordering::Release);
         }

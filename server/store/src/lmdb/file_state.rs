@@ -30,6 +30,8 @@ pub(crate) struct FileState {
     pub(super) seal: Mutex<Option<Seal>>,
     /// The ID of the last transaction that this process has found or committed.
     pub(super) last_commit: AtomicU64,
+    /// Whether an older copy was written over the file during a commit, which then gave it a current transaction ID.
+    pub(super) is_overwritten: AtomicBool,
     /// Whether a compacted copy has taken the file's place. Open snapshots may still read the file.
     pub(crate) is_replaced: AtomicBool,
     /// Whether the file is a copy that is being filled, mostly in key order. No client waits for its transactions.

@@ -14,7 +14,7 @@ use super::{
     free_list::PageDemand,
     packing,
     page::{NODE_HEAD_BYTES, PAGE_HEAD_BYTES, Result},
-    pages::{Pages, read_header},
+    pages::{Pages, header_transactions, read_header},
     schema::{BLOCKS, RECORDS},
     traits::Journalled,
 };
@@ -105,7 +105,13 @@ impl CheckedWrite<'_> {
     /// Remembers LMDB's own data after the commit. If they can't be read, the next check fails as well.
     pub(crate) fn committed<T: Journalled>(self, tables: &T) {
         note_commit(tables);
-        let mut seal = tables.mapping().state.seal.lock();
+        let state = &tables.mapping().state;
+        // If an older copy arrived during the commit, only the header that the commit did not write shows it.
+        let transactions = header_transactions(tables.file(), tables.mapping().page_bytes);
+        if transactions.is_ok_and(|[even, odd]| even.abs_diff(odd) > 1) {
+            state.is_overwritten.store(true, Ordering::Release);
+        }
+        let mut seal = state.seal.lock();
         *seal = seal.take().and_then(|Seal { mut free, .. }| {
             let after = Pages::mapped(tables).ok()?;
             free.update(&self.before, &after, self.boundary).ok()?;
@@ -123,9 +129,10 @@ pub(crate) fn seal<T: Journalled>(tables: &T) {
 
 /// Whether the file has gone back to an earlier transaction, because an older copy was written over it.
 pub(crate) fn is_overwritten<T: Journalled>(tables: &T) -> bool {
+    let state = &tables.mapping().state;
     // Read first, because a checkpoint may commit meanwhile.
-    let last_commit = tables.mapping().state.last_commit.load(Ordering::Acquire);
-    (tables.env().info().last_txn_id as u64) < last_commit
+    let last_commit = state.last_commit.load(Ordering::Acquire);
+    (tables.env().info().last_txn_id as u64) < last_commit || state.is_overwritten.load(Ordering::Acquire)
 }
 
 fn note_commit<T: Journalled>(tables: &T) {

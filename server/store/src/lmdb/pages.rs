@@ -214,6 +214,12 @@ pub(super) fn read_header(file: &File, page: u64, page_bytes: usize) -> Result<[
     read.map(|()| header).map_err(|_| PageError::Page { page, what: "it can't be read" })
 }
 
+/// The transaction IDs in the two headers.
+pub(super) fn header_transactions(file: &File, page_bytes: usize) -> Result<[u64; 2]> {
+    let transaction = |page| read_header(file, page, page_bytes).map(|header| long(&header, TRANSACTION_AT));
+    Ok([transaction(0)?, transaction(1)?])
+}
+
 impl Roots {
     fn read(file: &File, page_bytes: usize, header: &[u8; HEADER_BYTES], file_bytes: u64) -> Result<Self> {
         let pages = long(header, LAST_PAGE_AT).saturating_add(1);

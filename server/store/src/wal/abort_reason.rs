@@ -73,7 +73,7 @@ impl AbortReason {
             Self::Full => ReplicaReply::Failed(error::full()),
             Self::Damage(what) => {
                 health.damaged(part, what);
-                ReplicaReply::Corrupt
+                damage_refusal(health)
             }
             Self::Other(what) => {
                 health.failed(part, &*what);
@@ -104,7 +104,12 @@ pub(crate) fn write_refusal(health: &SharedHealth) -> Option<ReplicaReply> {
     }
     match health.read() {
         Health::Sound => None,
-        Health::Damaged(_) => Some(ReplicaReply::Corrupt),
+        Health::Damaged(_) => Some(damage_refusal(health)),
         Health::Failed(why) => Some(ReplicaReply::Failed(error::stopped(&why))),
     }
+}
+
+/// `Corrupt` carries no message, so it would hide the loss of a file and its remedy.
+fn damage_refusal(health: &SharedHealth) -> ReplicaReply {
+    health.loss().map_or(ReplicaReply::Corrupt, |loss| ReplicaReply::Failed(error::stopped(loss)))
 }

@@ -290,7 +290,7 @@ pub(crate) fn store_part<'c, T: Journalled>(
     let changed = entries.iter().map(|&(name, key, _)| (name, key.clone()));
     tables.mapping().state.note_changes(changed.chain(position));
     checked.committed(tables);
-    Ok(())
+    Ok(check_not_overwritten(tables).map_err(io::Error::other)?)
 }
 
 fn check_not_overwritten<T: Journalled>(tables: &T) -> Result<(), String> {
@@ -358,9 +358,10 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
     }
 
     /// To be called after a group was dequeued: fails `health` if the next start would not find what is committed now.
-    /// So no write that arrives after a file's deletion is acknowledged, even one that changes nothing.
+    /// So no write that arrives after a file's deletion is acknowledged, even one that changes nothing. The data
+    /// file of an unsound part is checked too: a reader may have met the pages of an older copy first.
     pub(crate) fn check_files(&mut self, health: &SharedHealth) {
-        if !health.is_sound() {
+        if health.loss().is_some() {
             return;
         }
         let tables = self.tables.current();
@@ -370,6 +371,9 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         }
         if let Err(what) = check_not_overwritten(&*tables) {
             return health.lost(&self.part, &what);
+        }
+        if !health.is_sound() {
+            return;
         }
         let checked = if self.checked_at.elapsed() < FILE_CHECK_INTERVAL {
             self.journal.check_current_file()

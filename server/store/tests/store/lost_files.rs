@@ -2,20 +2,22 @@
 
 use std::{
     fs,
-    os::unix::fs::symlink,
+    os::unix::fs::{FileExt, symlink},
     path::{Path, PathBuf},
     process::Command,
     thread,
     time::{Duration, Instant},
 };
 
+use dynamo::replica::ReplicaReply;
 use store::{Health, Store, StoreConfig};
 
 use crate::{
     harness::TEST_TIMEOUT,
-    support::{self, Worker, is_stored, put, values},
+    support::{self, Worker, address, is_stored, put, values, view_of},
 };
 
+const CAUSE: &str = "was deleted, replaced or unmounted";
 const SEGMENT: &str = "data/shard-0/journal/segment-0000000000000000";
 
 fn open(directory: &Path) -> Store {
@@ -49,7 +51,7 @@ fn await_failure(store: &Store) {
         thread::sleep(Duration::from_millis(20));
     }
     let health = &store.status().shards[0].health;
-    assert!(matches!(health, Health::Failed(what) if what.contains("deleted, replaced or unmounted")), "{health:?}");
+    assert!(matches!(health, Health::Failed(what) if what.contains(CAUSE)), "{health:?}");
     assert!(!is_stored(&Worker::new(store).one(put("after", "value"))));
 }
 
@@ -80,6 +82,40 @@ fn an_idle_store_notices_the_loss_of_any_part() {
     };
     let stores: Vec<Store> = parts.into_iter().enumerate().map(open_and_harm).collect();
     stores.iter().for_each(await_failure);
+}
+
+/// A store whose data file has just been overwritten with a copy from several checkpoints ago.
+fn overwritten(directory: &Path) -> Store {
+    let (store, path) = (open(directory), directory.join("data/shard-0/data.mdb"));
+    let older = fs::read(&path).unwrap();
+    for key in ["first", "second", "third"] {
+        assert!(is_stored(&Worker::new(&store).one(put(key, "value"))));
+        assert!(store.verify().is_sound());
+    }
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&older, 0).unwrap();
+    store
+}
+
+#[test]
+fn an_overwritten_data_file_is_named_whether_a_reader_or_the_writer_meets_it_first() {
+    for is_reader_first in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let store = overwritten(folder.path());
+        let write = || {
+            let reply = Worker::new(&store).one(put("after", "value"));
+            assert!(matches!(&reply, ReplicaReply::Failed(it) if it.message.contains(CAUSE)), "{reply:?}");
+        };
+        if !is_reader_first {
+            write();
+        }
+        let view = view_of(&address("first").store_key);
+        let step = store.continue_scrub(view.prefix, view.bits);
+        assert!(step.ok().is_none_or(|step| step.is_missing), "the reader must meet the damage");
+        write();
+        let health = &store.status().shards[0].health;
+        assert!(matches!(health, Health::Damaged(what) if what.contains(CAUSE)), "{health:?}");
+    }
 }
 
 #[test]
