@@ -2,9 +2,9 @@
 
 use std::{sync::mpsc, time::Duration};
 
-use dynamo::{group::Query, operation::ErrorCode, replica::ReplicaReply};
+use dynamo::{group::Query, operation::ErrorCode, replica::ReplicaReply, upgrade::ClusterVersion};
 
-use super::{Fixture, group, item, name, page, value};
+use super::{Fixture, PAGE_COST, group, item, name, page, value, wait_until};
 use crate::{
     api::store::Store,
     config::StoreConfig,
@@ -13,7 +13,8 @@ use crate::{
         jobs::Job,
         ranking::{Ranked, Rankings},
     },
-    tests::{TEST_TIMEOUT, config},
+    lmdb::space::Pressure,
+    tests::{TEST_TIMEOUT, address, config},
     wal::shared_tables::Pause,
 };
 
@@ -94,4 +95,36 @@ fn a_full_store_deletes_items_together_with_their_entries() {
     }
     assert_eq!((node.is_complete(&group()), node.entries(&group().prefix()).len()), (Some(true), 0));
     assert!(node.store.verify().is_sound() && node.store.status().is_sound());
+}
+
+#[test]
+fn a_scrub_without_space_for_marks_keeps_the_index_and_a_later_one_adds_them() {
+    let Fixture { store, directory, now_ms } = Fixture::new();
+    drop(store);
+    let store = Store::open(&StoreConfig { max_bytes: Some(32 << 20), ..config(directory.path()) }).unwrap();
+    let node = Fixture { store, directory, now_ms };
+    (0..15).for_each(|batch| node.put((20 * batch..20 * (batch + 1)).map(item), 0));
+    node.wait_for_cheap(&page());
+    node.store.prepare(ClusterVersion::CONDITIONS).unwrap();
+    let (shard, mut fillers) = (node.store.shard(0), 0);
+    while shard.gauges.pressure() == Pressure::Free {
+        node.write([node.mint(address(fillers), value(vec![0_u8; 400_000]), 0)]);
+        // The second one waits until the writer has measured the space after the first.
+        node.checkpoint();
+        node.checkpoint();
+        fillers += 1;
+    }
+    let marks_after_scrub = || {
+        shard.request(Job::scrub());
+        node.settle();
+        assert_eq!((node.is_complete(&group()), node.check_list(&page())), (Some(true), PAGE_COST));
+        node.walk(&page()).finish().items.iter().filter(|item| item.is_plain).count()
+    };
+    assert_eq!(marks_after_scrub(), 0);
+    node.delete([item(3)]);
+    assert_eq!(node.entries(&group().prefix()).len(), 299);
+    (0..fillers).for_each(|number| node.delete([address(number)]));
+    node.checkpoint();
+    wait_until("there is space", || shard.gauges.pressure() == Pressure::Free);
+    assert_eq!(marks_after_scrub(), 10);
 }
