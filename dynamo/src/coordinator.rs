@@ -62,7 +62,10 @@ pub use config::CoordinatorConfig;
 pub use counters::Counters;
 pub use effects::{Effect, ForwardFailed, Heartbeat, Input, LocalWrite, PeerCallResult, RegionWork, RequestId};
 pub use missed_writes::HEARTBEAT_MS;
-pub use reads::{listed::ItemDescriber, local_get::LocalGet};
+pub use reads::{
+    listed::ItemDescriber,
+    local_get::{Confirmation, LocalGet},
+};
 pub use strong::replies::stale_stamp;
 pub use writes::slow_disks::is_disk_slower;
 

@@ -31,7 +31,7 @@ impl Shared {
         self.is_decided_elsewhere(operation) || operation.reads_all_regions() && self.role.term > 0 && self.role.is_open
     }
 
-    fn latest_term(&self) -> u64 {
+    pub(super) fn latest_term(&self) -> u64 {
         self.role.term.max(if bug::is_on(Bug::PromoteBeforeFence) { 0 } else { self.reported_term })
     }
 

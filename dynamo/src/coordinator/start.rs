@@ -214,9 +214,10 @@ fn find_route_while_moving(state: &mut OperationState, shared: &mut Shared) -> R
     }
 }
 
-/// Makes a read of a stable partition ask the closest owners first.
+/// Makes a read of a stable partition ask the closest owners first. A disputed strong read thus asks the owner that has
+/// disagreed, and repairs it. Otherwise every later read of the key would be disputed too.
 fn order_readers(state: &mut OperationState, shared: &Shared) {
-    if !state.writes() && !state.consistency.is_strong {
+    if !state.writes() && (!state.consistency.is_strong || state.is_disputed) {
         state.route.prefer_close(|node| shared.distances.to(node));
     }
 }

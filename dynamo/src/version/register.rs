@@ -159,6 +159,13 @@ impl Object {
         self.ballot().counter >= Ballot::FIRST
     }
 
+    /// Whether a read may count its replica as one that has accepted the value. A vote from before the last promotion may
+    /// have come too late for it, so another region may have ignored it.
+    pub(crate) fn is_vote(&self, ballot_base: u64) -> bool {
+        self.register.as_ref().is_some_and(|register| register.is_accepted)
+            && (self.ballot().reaches(ballot_base) || bug::is_on(Bug::ReadTrustsOldTerm))
+    }
+
     /// Whether its value is the newer one. A touch from before the bucket was strong did not raise the ballot.
     pub(crate) fn outranks(&self, other: &Self) -> bool {
         let expires = |it: &Self| it.versions.first().map(|version| version.expires);

@@ -73,7 +73,7 @@ const EXTENDED_BRANCHES: [&str; 8] = [
 
 /// Branches that need keys outside strong buckets, and those that strong keys alone rarely take.
 const PLAIN_BRANCHES: &str = "siblings bound_reads deleted expired duplicates recognised late_attempts pin_overflows \
-    without_own_disk repairs fetches upgrades witnessed local_gets confirmed_gets levelled slow_disk_avoided bereft \
+    without_own_disk repairs fetches upgrades witnessed local_gets levelled slow_disk_avoided bereft \
     forsaken abandoned unlingered fallbacks minted_by_fallback hints_kept hints_delivered hints_overflowed kept_for_notes stripped \
     rotten_hints collapsed session_reads sessions_behind scans buckets_emptied";
 

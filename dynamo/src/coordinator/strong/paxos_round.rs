@@ -408,10 +408,8 @@ impl PaxosRound {
     fn see(&mut self, replica: ReplicaIndex, object: Object, shared: &Shared) -> bool {
         let object = object.into_register();
         let Some(register) = &object.register else { return false };
-        let (ballot, promised, is_accepted) = (object.ballot(), register.promised, register.is_accepted);
-        // A vote from before the last promotion may have come too late for it, so another region may have ignored it.
-        let is_accepted =
-            is_accepted && (ballot.reaches(shared.role.ballot_base) || bug::is_on(Bug::ReadTrustsOldTerm));
+        let (ballot, promised) = (object.ballot(), register.promised);
+        let is_accepted = object.is_vote(shared.role.ballot_base);
         let (is_first, former) = (self.granted.is_empty(), self.current.ballot());
         let is_granted = match self.phase {
             Phase::ReadStage => true,

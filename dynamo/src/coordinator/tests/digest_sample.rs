@@ -1,10 +1,7 @@
 //! Tests for gets on a busy node, most of which ask only R owners, and for those that the local record answers.
 
 use super::*;
-use crate::{
-    bug::{Bug, assert_noticed},
-    coordinator::LocalGet,
-};
+use crate::bug::{Bug, assert_noticed};
 
 /// A quorum get that has read `object` locally and waits for the digest of node 1.
 fn unsampled_get(object: &Object) -> (TestCoordinator, CallId) {
@@ -156,10 +153,13 @@ fn a_quorum_get_of_a_batch_names_the_owner_that_must_confirm_it() {
 fn only_the_same_record_confirms_a_get() {
     assert_noticed(Bug::BatchIgnoresDigest, || {
         let (milk, eggs) = (written(1, "milk"), written(2, "eggs"));
-        let owns = [ReplicaReply::Record(record_of(&milk)), ReplicaReply::Absent];
+        let (mut desk, operation) =
+            (TestCoordinator::with(3, 3, |config| config.repair_burst = 0), get_at(at(Level::Quorum)));
+        let (get, _) = desk.coordinator.begin_local_get(desk.now, &operation).unwrap();
+        let owns = [ReplicaReply::Record(record_of(&milk)), ReplicaReply::Absent].map(|own| get.confirmation(&own));
         let [same, other] = [&milk, &eggs].map(|object| ReplicaReply::Digest(digest_of(object)));
         for (at, answer) in [same, ReplicaReply::Absent, other, ReplicaReply::Corrupt].iter().enumerate() {
-            assert_eq!(owns.each_ref().map(|own| LocalGet::is_confirmed(own, answer)), [at == 0, at == 1]);
+            assert_eq!(owns.each_ref().map(|own| desk.coordinator.is_confirmed(own, answer)), [at == 0, at == 1]);
         }
     });
 }
@@ -177,6 +177,6 @@ fn a_disputed_get_asks_for_the_record_at_once() {
     assert_eq!(desk.repairs(), [(0, new)]);
 }
 
-fn get_at(consistency: Consistency) -> Operation {
+pub(super) fn get_at(consistency: Consistency) -> Operation {
     Operation { address: address(), consistency, action: Action::Get { without_values: false } }
 }

@@ -1,6 +1,8 @@
 //! Tests for the coordinator as a Paxos proposer for a strong key. The owners' responses come from the real acceptor
 //! logic.
 
+mod batches;
+
 use super::*;
 use crate::{
     layout::{BucketProperties, ConflictRule},

@@ -18,8 +18,12 @@ const MOVING: &[(Bug, &[(Fault, u32)])] = &[
 ];
 
 /// Failpoints of strong buckets.
-const STRONG: &[Bug] =
-    &[Bug::AcceptBelowRegisterPromise, Bug::RegisterRetryAppliedTwice, Bug::RegisterReadWithoutAgreement];
+const STRONG: &[Bug] = &[
+    Bug::AcceptBelowRegisterPromise,
+    Bug::RegisterRetryAppliedTwice,
+    Bug::RegisterReadWithoutAgreement,
+    Bug::BatchIgnoresVote,
+];
 
 /// Failpoints of retries in strong buckets, which need numbers and stalled requests.
 const RETRIES: &[Bug] = &[Bug::EvictionKeepsWatermark, Bug::RestampInDoubt];

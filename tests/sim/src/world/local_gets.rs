@@ -1,12 +1,11 @@
 //! Serves gets as the server serves a batch of them: from the local record, if necessary after another owner has
-//! confirmed its digest. A get that is not confirmed in time becomes an ordinary operation.
+//! confirmed it. A get that is not confirmed in time becomes an ordinary operation.
 
 use dynamo::{
     command::Command,
-    coordinator::{Input, LocalGet, PeerCallResult, RequestId},
+    coordinator::{Confirmation, Input, PeerCallResult, RequestId},
     layout::NodeIndex,
     operation::Reply,
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
 };
 
@@ -18,12 +17,12 @@ use super::{
 /// One in this many requests stands for a batch that the server declines as a whole.
 const DECLINED_EVERY: u64 = 4;
 
-/// A get that waits for a peer's digest.
+/// A get that waits for a peer's confirmation.
 #[derive(Clone, Debug)]
 pub(super) struct Unconfirmed {
     operation: Command,
     hops: u8,
-    record: ReplicaReply,
+    expected: Confirmation,
     reply: Reply,
     peer: NodeIndex,
     sent: Tick,
@@ -50,23 +49,23 @@ impl World {
         let wait_ms = process.coordinator.confirmation_wait_ms(peer, timeout_ms).min(timeout_ms);
         let call = Caller::Confirmation(request);
         let Some(to) = self.number_at(node, peer).filter(|to| self.begin_call(node, *to, call)) else { return false };
-        let waiting = Unconfirmed { operation: operation.clone(), hops, record, reply, peer, sent: now, wait_ms };
+        let expected = get.confirmation(&record);
+        let waiting = Unconfirmed { operation: operation.clone(), hops, expected, reply, peer, sent: now, wait_ms };
         self.running(node).unconfirmed.insert(request, waiting);
-        let operation = ReplicaRequest { action: ReplicaAction::Digest, ..read };
-        self.send(node, to, incarnation, Body::Ask { call: Some(call), operation });
+        self.send(node, to, incarnation, Body::Ask { call: Some(call), operation: expected.request() });
         self.queue
             .push(self.nodes[node].when_us(now.after(wait_ms)), Event::Unconfirmed { node, incarnation, request });
         true
     }
 
-    /// The request for a digest has ended. Without a result, only the wait for it has.
+    /// The request for a confirmation has ended. Without a result, only the wait for it has.
     pub(super) fn confirm(&mut self, node: usize, request: RequestId, result: Option<PeerCallResult>) {
         let (now, now_wall_ms) = (self.nodes[node].tick(self.now_us), self.nodes[node].wall_ms(self.now_us));
         let process = self.running(node);
         let Some(get) = process.unconfirmed.remove(&request) else { return };
         if let Some(PeerCallResult::Answered(answer)) = &result {
             process.coordinator.note_confirmation(now, get.peer, get.sent);
-            if LocalGet::is_confirmed(&get.record, answer) {
+            if process.coordinator.is_confirmed(&get.expected, answer) {
                 self.figures.sometimes.confirmed_gets += 1;
                 return self.reply(node, request, get.reply);
             }

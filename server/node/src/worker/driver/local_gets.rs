@@ -1,5 +1,5 @@
 //! Answers a batch of gets from this node's records, without an operation in the coordinator for each
-//! ([`dynamo::coordinator::LocalGet`]). If they need a second owner, one call asks it for all digests.
+//! ([`dynamo::coordinator::LocalGet`]). If they need a second owner, one call asks it about all of them.
 
 use std::{
     pin::pin,
@@ -9,10 +9,10 @@ use std::{
 
 use dynamo::{
     command::Command,
-    coordinator::{Input, ItemDescriber, LocalGet, RequestId},
+    coordinator::{Confirmation, Input, ItemDescriber, LocalGet, RequestId},
     layout::{NodeIndex, View},
     operation::{Action, Address, Failure, Reply},
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    replica::ReplicaReply,
 };
 use tokio::{task::spawn_local, time::timeout};
 
@@ -21,8 +21,7 @@ use crate::{maintenance::read_warm, process::clock::wall_ms, worker::record_memo
 
 /// A batch of gets that this node's replica has answered.
 pub(super) struct LocalGets {
-    reads: Vec<ReplicaRequest>,
-    records: Vec<ReplicaReply>,
+    confirmations: Vec<Confirmation>,
     pub(super) replies: Vec<Reply>,
     /// The owner that must confirm the replies.
     pub(super) peer: Option<NodeIndex>,
@@ -40,11 +39,12 @@ impl Driver {
         terms: CallOptions,
         client: &Client,
     ) -> Option<LocalGets> {
-        let (State { coordinator, links, .. }, now) =
-            (&mut *self.state.borrow_mut(), self.node.clock.tick_of(client.began));
+        let (state, now) = (&mut *self.state.borrow_mut(), self.node.clock.tick_of(client.began));
         if client.span.is_some() || terms.deadline <= now || self.node.membership.regions.is_closed() {
             return None;
         }
+        self.follow_regions(state);
+        let State { coordinator, links, .. } = state;
         let (mut gets, mut reads) = (Vec::<LocalGet<'_>>::new(), Vec::new());
         for operation in operations {
             let (get, read) = coordinator.begin_local_get(now, operation.as_ref().ok()?)?;
@@ -60,7 +60,7 @@ impl Driver {
         }
         let (mut records, mut replies) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
         read_warm(&self.node.store, &self.node.maintenance, &reads, &mut records);
-        // Without their values, the size of the reply does not limit the records that wait for the peer.
+        // Without their values, the size of the reply does not limit the records that the peer reads.
         let is_large =
             |record: &ReplicaReply| matches!(record, ReplicaReply::Record(it) if it.len() >= COUNTED_BYTES_MIN);
         let omits_values = |operation: &Command| matches!(operation.action, Action::Get { without_values: true });
@@ -74,7 +74,9 @@ impl Driver {
         }
         self.publish(coordinator);
         self.busy_poll.note_event(Instant::now());
-        Some(LocalGets { reads, records, replies, peer: gets.first()?.peer })
+        let unconfirmed = gets.iter().zip(&records).filter(|(get, _)| get.peer.is_some());
+        let confirmations = unconfirmed.map(|(get, record)| get.confirmation(record)).collect();
+        Some(LocalGets { confirmations, replies, peer: gets.first()?.peer })
     }
 
     /// Counts the replies to a batch that has needed no other node.
@@ -97,13 +99,12 @@ impl Driver {
         self: &Rc<Self>,
         call: PendingCallId,
         operations: Vec<Result<Command, Failure>>,
-        (peer, LocalGets { reads, records, replies, .. }): (NodeIndex, LocalGets),
+        (peer, LocalGets { confirmations, replies, .. }): (NodeIndex, LocalGets),
         CallOptions { hops, deadline, .. }: CallOptions,
     ) {
         let (driver, sent, state) = (Rc::clone(self), self.now(), &mut *self.state.borrow_mut());
         let wait_ms = state.coordinator.confirmation_wait_ms(peer, deadline.since(sent)).min(deadline.since(sent));
-        let digests = reads.into_iter().map(|read| ReplicaRequest { action: ReplicaAction::Digest, ..read });
-        let request = state.links.read_at_once(peer, digests, deadline);
+        let request = state.links.read_at_once(peer, confirmations.iter().map(Confirmation::request), deadline);
         spawn_local(async move {
             let mut exchange = pin!(request.exchange(&driver, driver.node.reaping.mark()));
             let answers = timeout(Duration::from_millis(wait_ms), exchange.as_mut()).await.ok();
@@ -112,11 +113,11 @@ impl Driver {
                     Some(Ok(_)) => state.coordinator.note_confirmation(now, peer, sent),
                     Some(Err(_)) | None => state.coordinator.note_overdue_confirmation(now, peer, wait_ms),
                 }
-                let digests = answers.iter().flatten().flatten().flatten().map(Some).chain(std::iter::repeat(None));
-                let gets = operations.into_iter().flatten().zip(replies).zip(records.iter().zip(digests));
-                for (at, ((operation, reply), (record, digest))) in gets.enumerate() {
+                let answers = answers.iter().flatten().flatten().flatten().map(Some).chain(std::iter::repeat(None));
+                let gets = operations.into_iter().flatten().zip(replies).zip(confirmations.iter().zip(answers));
+                for (at, ((operation, reply), (expected, answer))) in gets.enumerate() {
                     let (ticket, request) = (call.ticket(at), RequestId(call.ticket(at).0));
-                    if digest.is_some_and(|digest| LocalGet::is_confirmed(record, digest)) {
+                    if answer.is_some_and(|answer| state.coordinator.is_confirmed(expected, answer)) {
                         driver.reply(state, ticket, reply);
                     } else {
                         let input = Input::Disputed { request, operation, hops, deadline, now_wall_ms: wall_ms() };
