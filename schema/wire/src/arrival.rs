@@ -98,7 +98,7 @@ impl Arrivals {
         read: impl FnOnce(&mut Socket) -> Poll<Result<usize, E>>,
     ) -> Poll<Result<usize, E>> {
         let now = Instant::now();
-        let is_delayed = (self.has_paused || self.has_stalled_since(self.unread_since)) && socket.has_unread();
+        let is_delayed = (self.has_paused || self.has_stalled(self.unread_since, now)) && socket.has_unread();
         let arrival = if is_delayed {
             self.of_delayed_input(socket)
         } else {
@@ -125,7 +125,7 @@ impl Arrivals {
     pub fn of_request(&self) -> Arrival {
         match &self.handshake {
             Some(Range { start, end })
-                if self.last.latest < *end + HANDSHAKE_GAP_MAX && self.has_stalled_since(*start) =>
+                if self.last.latest < *end + HANDSHAKE_GAP_MAX && self.has_stalled(*start, Instant::now()) =>
             {
                 Arrival { earliest: *start, latest: *start, ..self.last }
             }
@@ -133,8 +133,8 @@ impl Arrivals {
         }
     }
 
-    fn has_stalled_since(&self, since: Instant) -> bool {
-        !self.stalls.longest(since, Instant::now()).is_zero()
+    fn has_stalled(&self, since: Instant, now: Instant) -> bool {
+        !self.stalls.longest(since, now).is_zero()
     }
 
     fn of_delayed_input(&self, socket: &Socket) -> Arrival {
