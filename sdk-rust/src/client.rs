@@ -112,6 +112,12 @@ impl Client {
         self.shared().layout()
     }
 
+    /// Wakes the I/O threads that have [quiet](crate::Get::quiet) reads in their queues.
+    #[doc(hidden)]
+    pub fn send_quiet_reads(&self) {
+        self.shared().queues.iter().for_each(|queue| queue.wake_if_filled());
+    }
+
     /// Returns the client's statistics and its view of each node.
     pub async fn stats(&self) -> Result<Stats, Error> {
         self.ready().await?;

@@ -62,6 +62,8 @@ pub(crate) struct Request {
     until: Until,
     trace: Option<TraceContext>,
     order: Order,
+    /// See [`Get::quiet`].
+    is_quiet: bool,
     stage: Stage,
     /// The bucket and key, which are attached to the result of a get.
     origin: Option<Origin>,
@@ -120,6 +122,7 @@ impl Request {
             until: Until::After(defaults.timeout),
             trace: defaults.trace,
             order: defaults.order(),
+            is_quiet: false,
             stage: Stage::New(operation),
             origin: None,
             lease: None,
@@ -221,7 +224,7 @@ impl Request {
     /// Submits a new request without waiting for its first poll.
     pub(crate) fn submit(&mut self) {
         let Stage::New(operation) = std::mem::replace(&mut self.stage, Stage::Over) else { return };
-        let slot = Arc::new(Slot::new(std::mem::take(&mut self.order)));
+        let slot = Arc::new(Slot::new(std::mem::take(&mut self.order), self.is_quiet));
         let completer = Arc::clone(&slot) as Arc<dyn Completer>;
         let deadline = self.until.deadline();
         self.stage = match self.handle.submit(operation, deadline, self.trace.map(Trace::from), 0, completer) {
@@ -317,6 +320,15 @@ impl Get {
     /// Omits the values and returns only their lengths, their clocks and the context.
     pub fn without_values(self) -> Self {
         Self(self.0.change(|operation| operation.action = Action::Get { without_values: true }))
+    }
+
+    /// Queues the read without waking the I/O thread, so that it shares a call with those that follow. After the first
+    /// poll, the caller must [`send_quiet_reads`](crate::Client::send_quiet_reads), or the read may wait indefinitely.
+    #[doc(hidden)]
+    pub fn quiet(mut self) -> Self {
+        // Until then, it is queued at a time that the caller does not know.
+        self.0.is_quiet = self.0.handle.shared.is_connected();
+        self
     }
 
     /// Performs the read and returns a context and receipt even if the key has no value.

@@ -45,6 +45,12 @@ pub trait Completer: Send + Sync {
         false
     }
 
+    /// Whether its operations are queued without waking the I/O thread, because their caller will do that.
+    #[doc(hidden)]
+    fn is_quiet(&self) -> bool {
+        false
+    }
+
     /// Returns how this completer's operations are ordered among the others on their keys.
     #[doc(hidden)]
     fn order(&self) -> Order {

@@ -1,6 +1,6 @@
 //! The submission queue of an I/O thread. Submitting takes its lock briefly, and wakes the thread unless a wakeup is
 //! already pending. A thread that does its own I/O under a [lease](super::lease) defers its submissions instead, which
-//! causes no wakeup.
+//! causes no wakeup. Nor does a [quiet](crate::Get::quiet) read, whose caller wakes the thread once for many.
 
 use std::{
     cell::Cell,
@@ -62,26 +62,34 @@ pub(crate) struct Contents {
 impl Queue {
     /// Returns false if the queue is closed, in which case the submission will never be executed.
     pub(crate) fn push(&self, submission: Submission) -> bool {
-        self.add_or_defer(|contents| contents.submissions.push(submission))
+        let wakes = !submission.completer.is_quiet();
+        self.add_or_defer(wakes, |contents| contents.submissions.push(submission))
     }
 
     pub(crate) fn release_key(&self, key: StoreKey) {
-        self.add_or_defer(|contents| contents.released.push(key));
+        self.add_or_defer(true, |contents| contents.released.push(key));
     }
 
     pub(crate) fn cancel(&self, sequence: u64) {
-        self.add(|contents| contents.cancelled.push(sequence));
+        self.add(true, |contents| contents.cancelled.push(sequence));
     }
 
     /// Returns false if the queue is closed: then nothing will run the job.
     pub(crate) fn push_job(&self, job: Job) -> bool {
-        self.add(|contents| contents.jobs.push(job))
+        self.add(true, |contents| contents.jobs.push(job))
     }
 
     /// Wakes the thread without adding anything.
     pub(crate) fn wake(&self) {
         self.filled.store(true, Ordering::SeqCst);
         self.wake_if_asleep();
+    }
+
+    /// Wakes the thread, unless it has already taken everything.
+    pub(crate) fn wake_if_filled(&self) {
+        if !self.looks_empty() {
+            self.wake_if_asleep();
+        }
     }
 
     /// Unlike [`Queue::wake`], this does not end a lease.
@@ -185,7 +193,7 @@ impl Queue {
         own.submissions.is_empty() && own.jobs.is_empty()
     }
 
-    fn add_or_defer(&self, add: impl FnOnce(&mut Contents)) -> bool {
+    fn add_or_defer(&self, wakes: bool, add: impl FnOnce(&mut Contents)) -> bool {
         if self.is_held() {
             let mut own = self.lock();
             if !own.closed && self.is_held() && self.is_held_by(this_thread()) {
@@ -193,10 +201,10 @@ impl Queue {
                 return true;
             }
         }
-        self.add(add)
+        self.add(wakes, add)
     }
 
-    fn add(&self, add: impl FnOnce(&mut Contents)) -> bool {
+    fn add(&self, wakes: bool, add: impl FnOnce(&mut Contents)) -> bool {
         let mut own = self.lock();
         if own.closed {
             return false;
@@ -204,7 +212,9 @@ impl Queue {
         add(&mut own);
         self.filled.store(true, Ordering::SeqCst);
         drop(own);
-        self.wake_if_asleep();
+        if wakes {
+            self.wake_if_asleep();
+        }
         true
     }
 

@@ -12,6 +12,7 @@ use crate::{Completer, Error, submission::Order};
 pub(crate) struct Slot {
     state: Mutex<State>,
     order: Order,
+    is_quiet: bool,
 }
 
 #[derive(Default)]
@@ -25,8 +26,8 @@ enum State {
 }
 
 impl Slot {
-    pub(crate) fn new(order: Order) -> Self {
-        Self { state: Mutex::default(), order }
+    pub(crate) fn new(order: Order, is_quiet: bool) -> Self {
+        Self { state: Mutex::default(), order, is_quiet }
     }
 
     /// The result, once it has arrived.
@@ -80,6 +81,10 @@ impl Completer for Slot {
 
     fn is_wanted(&self, _token: u64) -> bool {
         !matches!(*self.lock(), State::Left)
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.is_quiet
     }
 
     fn order(&self) -> Order {

@@ -5,15 +5,35 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import Cluster
-from redis_proxy import Error, Null, Proxy, create_buckets
+from redis_proxy import Error, Null, Proxy, create_buckets, encode
+from redis_server import wait_until
 
 
 @pytest.fixture(scope="module")
-def proxy() -> Iterator[Proxy]:
+def cluster() -> Iterator[Cluster]:
     with Cluster(1) as cluster:
         create_buckets(cluster, "ordered", "loose")
-        with Proxy(cluster.endpoints, "--database=0=ordered", "--database=1=loose,independent-keys") as proxy:
-            yield proxy
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def proxy(cluster: Cluster) -> Iterator[Proxy]:
+    with Proxy(cluster.endpoints, "--database=0=ordered", "--database=1=loose,independent-keys") as proxy:
+        yield proxy
+
+
+@pytest.mark.parametrize("is_same_connection", [True, False])
+def test_a_write_waits_for_a_lone_read_of_its_key(cluster: Cluster, proxy: Proxy, is_same_connection: bool) -> None:
+    with proxy.connect() as reader, proxy.connect() as other:
+        writer = reader if is_same_connection else other
+        assert reader("SET", "lone", "old") == "OK"
+        with cluster.nodes[0].frozen():
+            reader.socket.sendall(encode(["GET", "lone"]))
+            wait_until(lambda: proxy.metric("buffered_bytes") > 0)
+            read_bytes = proxy.metric("buffered_bytes")
+            writer.socket.sendall(encode(["SET", "lone", "new"]))
+            wait_until(lambda: proxy.metric("buffered_bytes") > read_bytes)
+        assert (reader.reply(), writer.reply(), other("GET", "lone")) == (b"old", "OK", b"new")
 
 
 def test_reads_of_an_ordered_pipeline_see_the_writes_before_them_and_none_after(proxy: Proxy) -> None:

@@ -67,6 +67,8 @@ struct Connection {
     reads: VecDeque<Pending<Read>>,
     /// The requests since the connection was last idle.
     batch_requests: usize,
+    /// Whether input has arrived during a lone read, which then had to be repeated. Such a caller would do so again.
+    is_multiplexed: bool,
     turn_began: Instant,
 }
 
@@ -106,6 +108,7 @@ pub(crate) async fn serve(stream: TcpStream, shared: Rc<Shared>, draining: watch
         last_key: Bytes::new(),
         reads: VecDeque::new(),
         batch_requests: 0,
+        is_multiplexed: false,
         turn_began: Instant::now(),
     };
     let last_error = connection.answer_all().await;
@@ -190,6 +193,12 @@ impl Connection {
         };
         match self.session.classify(request) {
             Action::OnKey(key, plan, queues) => {
+                if plan.only_reads_value() && self.has_lone_request() {
+                    match Box::pin(plan.read_alone(&queues, &key, deadline, self.link.receive())).await {
+                        Some(reply) => return self.add_reply(&name, reply),
+                        None => self.is_multiplexed = self.link.input.has_new(),
+                    }
+                }
                 // The queue of a key keeps the order of its own commands.
                 let is_behind = !self.reads.is_empty()
                     || !self.pending.is_empty() && key != self.last_key && !self.session.has_independent_keys();
@@ -214,6 +223,13 @@ impl Connection {
                 self.add_reply(&name, reply);
             }
         }
+    }
+
+    /// Whether no other request is in flight, waiting or expected.
+    fn has_lone_request(&self) -> bool {
+        let input = &self.link.input;
+        let expects_more = self.is_multiplexed || input.has_new() || input.is_within_request() || input.has_ended;
+        self.pending.is_empty() && self.reads.is_empty() && !expects_more
     }
 
     /// Waits until there is room for a request and its reply.

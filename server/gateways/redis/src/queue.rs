@@ -5,6 +5,8 @@
 //! Jobs join a round only before its read. A job that joined later could miss a write that completed before the job
 //! began. No write is sent after the deadline of any job in it.
 
+mod lone_read;
+
 use std::{
     cell::{Cell, RefCell},
     collections::{HashMap, HashSet, VecDeque, hash_map},
@@ -14,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Bucket, Client, Context, Error, cluster_clock::ClusterClock, hlc};
+use quorate::{Bucket, Client, Context, Error, Get, cluster_clock::ClusterClock, hlc};
 use tokio::{
     sync::{Mutex, Semaphore, oneshot},
     task::spawn_local,
@@ -32,6 +34,7 @@ use crate::{
     state::{Entry, Expiry, State, Value},
     work::{Done, Guard, Version, Work},
 };
+use lone_read::Gathering;
 
 /// Maximum number of scans in flight, each of which holds several pages.
 const SCANS_MAX: usize = 8;
@@ -73,8 +76,9 @@ pub(crate) struct Queues {
     pub(crate) written_ms: Cell<u64>,
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
-    /// The waiting jobs by key. A key has an entry while a task works on it.
+    /// The waiting jobs by key. A key has an entry while a task or a [lone read](lone_read) works on it.
     waiting: RefCell<HashMap<Bytes, Waiting>>,
+    gathering: Gathering,
 }
 
 type Waiting = Rc<RefCell<VecDeque<Job>>>;
@@ -123,6 +127,7 @@ impl Queues {
             written_ms: Cell::new(0),
             is_rejected: Cell::new(false),
             waiting: RefCell::default(),
+            gathering: Gathering::default(),
         }
     }
 
@@ -349,17 +354,26 @@ impl Queues {
     }
 
     fn finish(&self, job: Job, mut done: Done) {
-        if replies(&done).map(Reply::bytes).sum::<usize>() > BUFFER_BYTES_MAX {
-            let reply = if done.has_written { in_doubt(&TOO_LARGE.reason()) } else { TOO_LARGE };
-            return job.fail(reply, done.has_written);
+        match self.reserve_replies(&done) {
+            Ok(memory) => {
+                done.replies.iter_mut().flatten().for_each(Reply::detach);
+                drop(job.sender.send(Ok((done, memory))));
+            }
+            Err(reply) => job.fail(reply, done.has_written),
+        }
+    }
+
+    /// Counts the memory of replies, or returns the error that replaces them.
+    fn reserve_replies(&self, done: &Done) -> Result<Share, Reply> {
+        if replies(done).map(Reply::bytes).sum::<usize>() > BUFFER_BYTES_MAX {
+            return Err(if done.has_written { in_doubt(&TOO_LARGE.reason()) } else { TOO_LARGE });
         }
         let mut memory = Share::of(&self.metrics.buffered_bytes);
-        if let Err(reply) = memory.grow(replies(&done).map(Reply::memory_bytes).sum()) {
+        if let Err(reply) = memory.grow(replies(done).map(Reply::memory_bytes).sum()) {
             self.metrics.refuse(b"buffers", FULL);
-            return job.fail(if done.has_written { in_doubt(FULL) } else { reply }, done.has_written);
+            return Err(if done.has_written { in_doubt(FULL) } else { reply });
         }
-        done.replies.iter_mut().flatten().for_each(Reply::detach);
-        drop(job.sender.send(Ok((done, memory))));
+        Ok(memory)
     }
 
     /// Has no version if the round begins by overwriting the key, and so needs no read.
@@ -368,8 +382,12 @@ impl Queues {
         if first.overwrites(|| self.now_ms()) {
             return Ok((State::new(None, self.now_ms()), None));
         }
-        let get = self.bucket.get(key.clone()).timeout(deadline.left());
-        let lookup = get.lookup().await.inspect_err(|error| self.note(error))?;
+        let (state, version) = self.fetch(self.bucket.get(key.clone()), deadline).await?;
+        Ok((state, Some(version)))
+    }
+
+    async fn fetch(&self, get: Get, deadline: Deadline) -> Result<(State, Version), Reply> {
+        let lookup = get.timeout(deadline.left()).lookup().await.inspect_err(|error| self.note(error))?;
         let written_ms = lookup.siblings().last().map(|sibling| hlc::wall_ms_of(sibling.clock));
         let expires = lookup.siblings().last().map_or(0, |sibling| sibling.expires);
         let version = Version { context: lookup.context().clone(), written_ms, expires };
@@ -381,7 +399,7 @@ impl Queues {
             }
             None => None,
         };
-        Ok((State::new(entry, self.now_ms()), Some(version)))
+        Ok((State::new(entry, self.now_ms()), version))
     }
 
     async fn write(

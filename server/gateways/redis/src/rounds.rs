@@ -47,6 +47,11 @@ impl Rounds {
         let bytes = if bytes > 0 { self.bytes.acquire_many(permits(bytes)).await.ok() } else { None };
         Room { rounds: self, turn: self.turns.acquire().await.ok(), bytes, lacked_bytes: 0 }
     }
+
+    /// Takes a turn if one is free, and so nobody waits for it.
+    pub(crate) fn try_enter(&self) -> Option<Room<'_>> {
+        Some(Room { rounds: self, turn: Some(self.turns.try_acquire().ok()?), bytes: None, lacked_bytes: 0 })
+    }
 }
 
 impl Room<'_> {

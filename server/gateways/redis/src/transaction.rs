@@ -85,7 +85,19 @@ impl Plan {
     ) -> impl Future<Output = Reply> + use<> {
         let (work, keys) = (self.work(Guard::None), self.keys());
         let done = queues.submit_in_order(Some(connection), key, work, deadline);
-        done.map(move |done| done.map_or_else(|it| it.reply, |done| keys.combine(done.replies.unwrap_or_default())))
+        done.map(move |done| reply_of(keys, done.map_err(|failure| failure.reply)))
+    }
+
+    /// Tries a plan that [only reads](Self::only_reads_value) one key as a [lone read](Queues::read_alone).
+    pub(crate) async fn read_alone(
+        &self,
+        queues: &Rc<Queues>,
+        key: &Bytes,
+        deadline: Deadline,
+        interruption: impl Future<Output = ()>,
+    ) -> Option<Reply> {
+        let done = queues.read_alone(key, &self.work(Guard::None), deadline, interruption).await?;
+        Some(reply_of(self.keys(), done))
     }
 
     /// The work of a plan with one key.
@@ -249,6 +261,10 @@ impl Outcome {
             Some(reply) => Err(in_doubt(&format!("for one of its keys, {}", reply.reason()))),
         }
     }
+}
+
+fn reply_of(keys: Keys, done: Result<Done, Reply>) -> Reply {
+    done.map_or_else(|error| error, |done| keys.combine(done.replies.unwrap_or_default()))
 }
 
 fn keys_of(plans: &[Plan]) -> impl Iterator<Item = &Bytes> {
