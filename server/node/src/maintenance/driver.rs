@@ -16,10 +16,8 @@ use dynamo::{
     coordinator::CallId,
     layout::NodeIndex,
     maintenance::{Backpressure, Effect, Input, MaintenanceConfig, MaintenanceScheduler},
-    merkle::Sketch,
     peer::MoveAnswer,
     round::{Cost, RoundAnswer, RoundRequest},
-    upgrade::Feature,
 };
 use store::{Completion, CompletionQueue, Progress, Submission};
 use tokio::{
@@ -277,10 +275,7 @@ impl Driver {
         let (node, local) = (&*self.node, &mut state.local);
         match ask {
             RoundRequest::Tree { to, question, sketch } => match state.links.use_link(to) {
-                Some(link) => {
-                    let is_enabled = node.membership.own_versions().cluster >= Feature::Sketches.since();
-                    link.questions.push_back((call, (question, if is_enabled { sketch } else { Sketch::default() })));
-                }
+                Some(link) => link.ask(call, question, sketch, node.membership.own_versions().cluster),
                 None => answers.push((call, RoundAnswer::NotSent)),
             },
             RoundRequest::Peer { to, operation } => {

@@ -21,6 +21,7 @@ use dynamo::{
     peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeQuery, TreeRequest},
     replica::{ReplicaReply, ReplicaRequest},
     round::RoundAnswer,
+    upgrade::{ClusterVersion, Feature},
 };
 use futures_util::FutureExt;
 use schema::convert::{
@@ -88,7 +89,7 @@ pub(super) struct Link {
     /// Whether calls are accepted. Without a connection, they wait for an attempt to open one.
     is_reachable: bool,
     idle_pings: u32,
-    pub(super) questions: VecDeque<TreeCall>,
+    questions: VecDeque<TreeCall>,
     pub(super) operations: VecDeque<(CallId, ReplicaRequest)>,
     pub(super) movements: VecDeque<(CallId, MoveRequest)>,
     in_flight: usize,
@@ -108,6 +109,14 @@ pub(super) enum Outgoing {
     Operations(NodeIndex, Capabilities, Vec<(CallId, ReplicaRequest)>),
     /// Questions about moving partitions.
     Movements(NodeIndex, Capabilities, Vec<(CallId, MoveRequest)>),
+}
+
+impl Link {
+    /// Queues a tree question, with its sketch if the cluster's version has those.
+    pub(super) fn ask(&mut self, call: CallId, question: TreeRequest, sketch: Sketch, version: ClusterVersion) {
+        let sketch = if version >= Feature::Sketches.since() { sketch } else { Sketch::default() };
+        self.questions.push_back((call, (question, sketch)));
+    }
 }
 
 impl Links {
@@ -510,7 +519,22 @@ async fn monitor(driver: &Rc<Driver>, to: NodeIndex, connection: &PeerConnection
 
 #[cfg(test)]
 mod tests {
-    use super::{Instant, Links, NodeIndex, SLOWDOWN_LIFETIME};
+    use dynamo::{layout::View, peer::TreePath};
+
+    use super::{
+        CallId, ClusterVersion, Instant, Link, Links, NodeIndex, SLOWDOWN_LIFETIME, Sketch, TreeQuery, TreeRequest,
+    };
+
+    #[test]
+    fn sketches_are_sent_only_from_cluster_version_5() {
+        let (view, path) = (View { prefix: 0, bits: 0, lo: 1, hi: 1 }, TreePath { prefix: 0, bits: 0 });
+        let (question, mut link) = (TreeRequest { view, path, ask: TreeQuery::Keys(9) }, Link::default());
+        for version in [4, 5] {
+            link.ask(CallId(1), question, Sketch(vec![7; 3]), ClusterVersion(version));
+        }
+        let cells: Vec<usize> = link.questions.iter().map(|(_, (_, sketch))| sketch.0.len()).collect();
+        assert_eq!(cells, [0, 3]);
+    }
 
     #[test]
     fn the_timeouts_of_one_link_double_up_to_a_limit_and_recover() {
