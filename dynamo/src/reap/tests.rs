@@ -6,11 +6,13 @@ mod ring;
 mod space;
 
 use alloc::{string::ToString, sync::Arc, vec, vec::Vec};
+use core::iter;
 
 use super::{
-    AFTER_MS_DEFAULT, Answer, AuditPlan, Candidate, Demotion, Filter, Horizon, JobResult, LOCK_OUT_AFTER_MS_DEFAULT,
-    Mark, Next, Notes, PAGE_RECORDS_MAX, Participant, Policy, Purpose, Reply, Request, Rules, SETTING_AFTER,
-    SETTING_LOCK_OUT_AFTER, Scope, Step, Strip, Sweep, Swept, Tally, Task, Ticket, admits_sender, leader, participants,
+    AFTER_MS_DEFAULT, Answer, Ask, AuditPlan, Candidate, Demotion, Filter, Horizon, JobResult,
+    LOCK_OUT_AFTER_MS_DEFAULT, Mark, Next, Notes, PAGE_RECORDS_MAX, Participant, Policy, Purpose, Reply, Request,
+    Rules, SETTING_AFTER, SETTING_LOCK_OUT_AFTER, Scope, Step, Strip, Sweep, Swept, Tally, Task, Ticket, admits_sender,
+    leader, participants, unavailable,
 };
 use crate::{
     departures::{Departure, Departures},
@@ -349,6 +351,28 @@ fn a_sweep_reports_the_hidden_records_and_pins_that_exceed_its_limit() {
         let page = Answer::Page { candidates: (0..count).map(live).collect(), next: None };
         let Next::End(Ok(swept)) = sweep.next(vec![page]) else { panic!("the sweep has only one page") };
         assert_eq!((swept.tally.has_more, swept.is_partial), (count > 2, false));
+    }
+}
+
+#[test]
+fn a_failed_scan_fails_the_sweep_also_after_pages_that_await_confirmation() {
+    for (nodes, pages) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
+        let (ring, horizon) = (Ring::new(nodes), Horizon::agreed(vec![NOW_MS], GRACE_MS));
+        let mut sweep = Sweep::new(&ring.nodes[0].host.state(), Scope::All, horizon, 0);
+        let dead = Candidate {
+            store_key: key(0),
+            digest: 0,
+            bytes: 0,
+            is_live: false,
+            demotion: Demotion::Unneeded,
+            needs_votes: false,
+        };
+        let page = || vec![Answer::Page { candidates: vec![dead], next: Some(key(0)) }];
+        for answers in iter::once(Vec::new()).chain(iter::repeat_with(page).take(pages)) {
+            assert!(matches!(sweep.next(answers), Next::Ask(asks) if matches!(asks[..], [Ask::Scan { .. }])));
+        }
+        let next = sweep.next(vec![Answer::Failed(unavailable("the disk failed"))]);
+        assert!(matches!(next, Next::End(Err(_))), "{nodes} nodes, {pages} pages");
     }
 }
 
