@@ -190,7 +190,8 @@ async fn execute_round<'a>(
         let reservation = memory.reserve(base_bytes + gets * get_bytes).await?;
         // Taken last, so that a slow reader holds none.
         let wait = execution.parameters.timeout.unwrap_or(HTTP_TIMEOUT);
-        Ok::<_, Problem>((reservation, (admitted, gateway.slots.take_lines(operation_count, wait).await?)))
+        let share = gateway.slots.take_lines(operation_count, gateway.node.admission_halvings(), wait).await?;
+        Ok::<_, Problem>((reservation, (admitted, share)))
     });
     let reserved = match poll_immediate(&mut reserve).await {
         Some(reserved) => reserved,

@@ -42,8 +42,15 @@ impl Slots {
     }
 
     /// Waits until this many lines of a batch may be executed, in the order of arrival. Lines that are alone always may.
-    pub(super) async fn take_lines(&self, count: usize, wait: Duration) -> Result<SemaphorePermit<'_>, Problem> {
-        let taken = timeout(wait, self.lines.acquire_many(count.min(self.lines_max) as u32)).await;
+    /// Each of the `halvings` of the admission limit doubles their weight.
+    pub(super) async fn take_lines(
+        &self,
+        count: usize,
+        halvings: u32,
+        wait: Duration,
+    ) -> Result<SemaphorePermit<'_>, Problem> {
+        let weight = (count << halvings).min(self.lines_max);
+        let taken = timeout(wait, self.lines.acquire_many(weight as u32)).await;
         taken.ok().and_then(Result::ok).ok_or_else(|| {
             Problem::overloaded("this node has too many batches in flight; nothing was done. Back off and try again")
         })
@@ -65,13 +72,25 @@ mod tests {
     #[tokio::test]
     async fn batches_get_half_of_the_operations_and_further_lines_wait_or_are_refused() {
         let slots = Slots::new(4_096, 1);
-        let take = |count| slots.take_lines(count, Duration::from_secs(3_600));
+        let take = |count| slots.take_lines(count, 0, Duration::from_secs(3_600));
         let (first, second) = (take(1_024).await.unwrap(), take(1_024).await.unwrap());
-        assert!(slots.take_lines(1, Duration::ZERO).await.is_err());
+        assert!(slots.take_lines(1, 0, Duration::ZERO).await.is_err());
         let mut waiting = Box::pin(take(1_024));
         assert!(futures_util::poll!(&mut waiting).is_pending());
         drop(first);
         drop((waiting.await.unwrap(), second));
         assert!(take(10_000).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn the_share_of_batches_shrinks_with_the_admission_limit() {
+        let slots = Slots::new(4_096, 1);
+        for (halvings, expected) in [(0, 16), (1, 8), (3, 2), (9, 1)] {
+            let mut rounds = Vec::new();
+            while let Ok(round) = slots.take_lines(128, halvings, Duration::ZERO).await {
+                rounds.push(round);
+            }
+            assert_eq!(rounds.len(), expected);
+        }
     }
 }

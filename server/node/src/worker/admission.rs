@@ -75,6 +75,11 @@ impl AdmissionLimit {
         Self { pressure, ..self }
     }
 
+    /// How many times memory pressure halves the limit now.
+    pub fn halvings(&self) -> u32 {
+        self.pressure.as_ref().map_or(0, MemoryPressure::halvings)
+    }
+
     /// Whether this many operations, or the bytes in flight, are too many for the memory that is left.
     fn lacks_memory(&self, operations: usize) -> bool {
         self.pressure.as_ref().map(MemoryPressure::halvings).is_some_and(|halvings| {

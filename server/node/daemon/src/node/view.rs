@@ -70,6 +70,11 @@ impl NodeView {
         &self.parts.config
     }
 
+    /// How many times memory pressure halves the clients' admission limit now.
+    pub fn admission_halvings(&self) -> u32 {
+        self.parts.client_limit.halvings()
+    }
+
     /// The endpoints for an in-process client: this node, and some peers while it drains or stops.
     pub fn endpoints(&self) -> Vec<String> {
         let ip = match self.address.ip() {
