@@ -6,7 +6,7 @@
 
 use std::{
     collections::HashMap,
-    iter,
+    iter, mem,
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -75,6 +75,8 @@ struct Pace {
     nudge: Option<Rc<Notify>>,
     /// Whether the node may hold that request.
     is_held: bool,
+    /// Whether the watch has yet to reach the end of the node's log.
+    is_behind: bool,
     asked: Instant,
     answered: Instant,
     due: Instant,
@@ -104,6 +106,8 @@ struct WatchState {
     told: (Instant, Token),
     /// Between the scan of a resync and [`Marker::Synced`].
     backlog: Option<Backlog>,
+    /// Whether the latest event was a page that did not reach the end of its log.
+    has_more_pages: bool,
 }
 
 /// The delay before retrying a resync that failed because too few nodes responded.
@@ -124,7 +128,7 @@ pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
         while plan.resync && (error.code() == "compacted" || has_gap && error.retryable() && watching.closed.is_none())
         {
             // The outage that caused the gap may not be over yet.
-            if std::mem::replace(&mut has_gap, true) && error.code() != "compacted" {
+            if mem::replace(&mut has_gap, true) && error.code() != "compacted" {
                 tokio::time::sleep(RESYNC_RETRY).await;
             }
             watching = WatchState::new(&driver, Plan { since: None, ..plan.clone() });
@@ -155,12 +159,14 @@ impl WatchState {
             closed: None,
             told: (Instant::now(), Token::default()),
             backlog: None,
+            has_more_pages: false,
         }
     }
 
     /// Watches until an error. `is_resync` if it replaces a watch that has ended with a gap.
     async fn run(&mut self, sender: &Sender, is_resync: bool) -> Error {
         let (began, mut has_begun) = (Instant::now(), false);
+        let mut delivered = began;
         let ring = self.driver.newest_layout().cluster;
         loop {
             let layout = self.driver.newest_layout();
@@ -182,8 +188,11 @@ impl WatchState {
             if !has_begun && began.elapsed() > self.plan.timeout {
                 return self.why_not_begun();
             }
-            if has_begun {
+            // Each delivery examines every held change, and most are held until their log is read to its end.
+            let is_early = mem::take(&mut self.has_more_pages) && delivered.elapsed() < PAUSE && !self.merger.is_full();
+            if has_begun && !is_early {
                 self.deliver(sender).await;
+                delivered = Instant::now();
             }
             if let Some(error) = self.failure() {
                 return error;
@@ -354,7 +363,10 @@ impl WatchState {
         match result {
             None => pace.due = now,
             Some((Ok(ChangesPage { page, rebalanced_epoch, .. }), _)) => {
-                let skips_pause = if page.changes.is_empty() { pace.is_held } else { page.next < page.last };
+                let was_behind = mem::replace(&mut pace.is_behind, page.next < page.last);
+                self.has_more_pages = pace.is_behind;
+                // The changes of a backlog are held back until the reply after its last page.
+                let skips_pause = if page.changes.is_empty() { pace.is_held } else { was_behind || pace.is_behind };
                 pace.due = if skips_pause { now } else { pace.asked + PAUSE };
                 (pace.answered, pace.retry) = (now, RETRY_MIN);
                 (self.problem, self.closed) = (None, None);
@@ -397,6 +409,6 @@ async fn read(bucket: Bucket, probe: Probe) -> Probed {
 
 impl Pace {
     fn new(now: Instant) -> Self {
-        Self { nudge: None, is_held: false, asked: now, answered: now, due: now, retry: RETRY_MIN }
+        Self { nudge: None, is_held: false, is_behind: true, asked: now, answered: now, due: now, retry: RETRY_MIN }
     }
 }
