@@ -230,6 +230,10 @@ fn fold_page<T: Default>(
     mut fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()>,
 ) -> Result<(T, Option<Cursor>), Failure> {
     let (began, mut folded) = (Instant::now(), T::default());
+    // Without an index, a chunk has the records of all buckets. They are verified, and need not be decoded.
+    let is_foreign = |stored: &Bytes| {
+        bucket.zip(record::bucket(stored)).is_some_and(|(own, name)| bucket_of(own.as_bytes()) != bucket_of(name))
+    };
     while let Some(&partition) = cursor.partitions.first() {
         if began.elapsed() >= PAGE_TIME {
             return Ok((folded, Some(cursor)));
@@ -240,7 +244,7 @@ fn fold_page<T: Default>(
         if !chunk.unreadable.is_empty() {
             return Err(damaged());
         }
-        for (key, stored) in &chunk.records {
+        for (key, stored) in chunk.records.iter().filter(|(_, stored)| !is_foreign(stored)) {
             let record = record::decode(key, stored).map_err(|_| damaged())?;
             if fold(&mut folded, partition, record, stored).is_break() {
                 return Ok((folded, Some(Cursor { after: Some(key.0), ..cursor })));
