@@ -7,6 +7,7 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -21,7 +22,11 @@ use rustix::{
     io::{Errno, retry_on_intr},
 };
 
-use super::{error::JournalError, placement::check_in_place};
+use super::{
+    error::JournalError,
+    extension::{Extending, Extension},
+    placement::check_in_place,
+};
 
 /// The storage for a journal's segment files. Only one journal may use it at a time.
 pub trait Disk {
@@ -50,6 +55,11 @@ pub trait Disk {
 
     /// Fails unless opening `name` would give `file`.
     fn check(&self, name: &str, file: &Self::File) -> io::Result<()>;
+
+    /// Begins to add a segment. Until that has ended, no other file is created, renamed or deleted.
+    fn extend(&self, extension: Extension) -> Extending<Self::File> {
+        Extending::Done(extension.apply(self))
+    }
 }
 
 /// A file whose length never changes.
@@ -84,11 +94,11 @@ const FILL_BYTES: usize = 32 << 10;
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A folder of a file system, locked for one journal.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Folder {
     path: PathBuf,
     /// The folder itself. It carries the lock, which the kernel ends with the process, and syncs names.
-    handle: File,
+    handle: Arc<File>,
 }
 
 impl Folder {
@@ -114,7 +124,7 @@ impl Folder {
         }
         // Whoever created or renamed the files may have ended before their names were durable.
         handle.sync_all().map_err(failed("sync the directory"))?;
-        Ok(Self { path: path.to_owned(), handle })
+        Ok(Self { path: path.to_owned(), handle: Arc::new(handle) })
     }
 
     /// Locks a folder, and creates it before if it does not exist. The folder above it must exist.
@@ -217,6 +227,12 @@ impl Disk for Folder {
 
     fn check(&self, name: &str, file: &File) -> io::Result<()> {
         check_in_place(&self.path(name), file)
+    }
+
+    fn extend(&self, extension: Extension) -> Extending<File> {
+        let (folder, copy) = (self.clone(), extension.clone());
+        let thread = thread::Builder::new().name("journal".to_owned()).spawn(move || copy.apply(&folder));
+        thread.map_or_else(|_| Extending::Done(extension.apply(self)), Extending::Running)
     }
 }
 

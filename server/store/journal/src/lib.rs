@@ -20,6 +20,7 @@ use std::path::Path;
 
 mod disk;
 mod error;
+mod extension;
 mod placement;
 mod record;
 mod replay;
@@ -27,6 +28,7 @@ mod segments;
 
 pub use disk::{Disk, DiskFile, Folder, lock_file};
 pub use error::JournalError;
+pub use extension::{Extending, Extension};
 pub use placement::check_in_place;
 pub use record::RECORD_BYTES_MAX;
 
@@ -50,8 +52,7 @@ pub struct Settings {
     /// A random ID, generated for this journal or its data directory. It distinguishes the journal's records from all
     /// other data, even from copies of a journal that clients store as values.
     pub identity: [u8; 16],
-    /// The length of a segment's file: a multiple of 4 KiB. The journal waits while one is allocated, and only whole
-    /// segments are released.
+    /// The length of a segment's file: a multiple of 4 KiB. Only whole segments are released.
     pub segment_bytes: u64,
     /// Maximum number of segments. The journal is full when it has this many and none is released. They must have space
     /// for several of the largest records: a record that can never fit is refused as if the journal were full.
@@ -164,13 +165,16 @@ impl<D: Disk> Journal<D> {
         self.segments.end() - HEAD_BYTES - self.end
     }
 
-    /// Recycles or allocates segments until `bytes` bytes are free. [`Journal::append`] does so on demand; calling this
-    /// while idle saves it the wait.
+    /// Recycles or allocates segments until `bytes` bytes are free. [`Journal::append`] does so on demand.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), JournalError> {
         self.check()?;
         // The next head always lies in a file, so that a missing last file is noticed: the log would go on in it.
         let end = self.end.saturating_add(bytes).saturating_add(HEAD_BYTES);
-        let is_extended = end > self.segments.end();
+        if end <= self.segments.end() {
+            return Ok(());
+        }
+        let extended = self.segments.end_extension();
+        let is_new = extended.map_err(|error| self.stop(JournalError::unsure("add a segment")(error)))?;
         let recycled = self.segments.recycle(self.released, end);
         recycled.map_err(|error| self.stop(JournalError::unsure("rename a released segment")(error)))?;
         let lacking = self.segments.lacking(end);
@@ -178,10 +182,16 @@ impl<D: Disk> Journal<D> {
             return Err(JournalError::Full { segments_max: self.segments_max });
         }
         (0..lacking).try_for_each(|_| self.segments.grow())?;
-        if is_extended {
-            self.is_segment_new = lacking > 0;
-        }
+        self.is_segment_new = is_new || lacking > 0;
         Ok(())
+    }
+
+    /// Begins to add one segment in the background if fewer than `bytes` bytes are free, so that no append has to wait
+    /// for it. If that fails, the append that needs the segment reports it.
+    pub fn reserve_ahead(&mut self, bytes: u64) {
+        if self.stopped.is_none() && self.free_bytes() < bytes {
+            self.segments.begin_extension(self.released, self.segments_max);
+        }
     }
 
     /// Deletes one unused segment, if `free_bytes` bytes are free without it. Returns whether it did.

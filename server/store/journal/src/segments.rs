@@ -11,6 +11,7 @@ use super::{
     Settings,
     disk::{Disk, DiskFile},
     error::{FileError, JournalError},
+    extension::{Extending, Extension},
 };
 
 /// The file system's page size: whole pages are overwritten without being read first. A file's header takes one page.
@@ -29,6 +30,15 @@ pub(super) struct Segments<D: Disk> {
     file_bytes: u64,
     /// The header that every file begins with.
     head: String,
+    ahead: Option<Ahead<D::File>>,
+}
+
+/// The next segment, which is not among the files yet.
+#[derive(Debug)]
+struct Ahead<F> {
+    /// Whether it is the first file, under a new name.
+    is_recycled: bool,
+    extending: Extending<F>,
 }
 
 impl<D: Disk> Segments<D> {
@@ -71,7 +81,7 @@ impl<D: Disk> Segments<D> {
         let identity = u128::from_be_bytes(*identity);
         let head = format!("quorate journal, format 1, segments of {segment_bytes} bytes, identity {identity:032x}\n");
         let content_bytes = segment_bytes - PAGE_BYTES;
-        Self { disk, files: VecDeque::new(), first: 0, content_bytes, file_bytes: *segment_bytes, head }
+        Self { disk, files: VecDeque::new(), first: 0, content_bytes, file_bytes: *segment_bytes, head, ahead: None }
     }
 
     pub(super) fn start(&self) -> u64 {
@@ -103,6 +113,38 @@ impl<D: Disk> Segments<D> {
         Ok(())
     }
 
+    /// Begins to add a segment, unless that has begun already: the first one if it ends before `start`, or else a new one
+    /// if there are fewer than `count_max`.
+    pub(super) fn begin_extension(&mut self, start: u64, count_max: usize) {
+        let is_recycled = (self.first + 1) * self.content_bytes <= start;
+        if self.ahead.is_some() || !is_recycled && self.count() >= count_max {
+            return;
+        }
+        let extension = match is_recycled {
+            true => Extension::Recycle { from: name(self.first), to: name(self.next()) },
+            false => Extension::Create { name: name(self.next()), head: self.head.clone(), bytes: self.file_bytes },
+        };
+        self.ahead = Some(Ahead { is_recycled, extending: self.disk.extend(extension) });
+    }
+
+    /// Waits for the extension that has begun, if any, and returns whether it has added a new file. Must precede every
+    /// other change of the files. If a file could not be created, nothing has changed, and [`Segments::grow`] will find
+    /// the reason.
+    pub(super) fn end_extension(&mut self) -> Result<bool, FileError> {
+        let Some(Ahead { is_recycled, extending }) = self.ahead.take() else { return Ok(false) };
+        match extending.wait() {
+            Ok(Some(file)) => self.files.push_back(file),
+            Ok(None) => {
+                self.first += 1;
+                self.files.rotate_left(1);
+            }
+            Err(source) if is_recycled => return Err(FileError { path: self.disk.path(&name(self.first)), source }),
+            Err(_) => return Ok(false),
+        }
+        // No other check has covered it since it got its name.
+        self.check_file(self.end() - 1).map(|()| !is_recycled)
+    }
+
     /// Deletes a file if the others reach `end` once those before `start` are recycled: one of those, or else the last. Returns whether
     /// it did.
     pub(super) fn shrink(&mut self, start: u64, end: u64) -> Result<bool, FileError> {
@@ -110,7 +152,8 @@ impl<D: Disk> Segments<D> {
         if self.end() + released * self.content_bytes - self.content_bytes < end {
             return Ok(false);
         }
-        let name = if released > 0 {
+        self.end_extension()?;
+        let name = if self.first < start / self.content_bytes {
             self.files.pop_front();
             self.first += 1;
             name(self.first - 1)
@@ -187,7 +230,8 @@ impl<D: Disk> Segments<D> {
 
     /// Fails unless all files are in their places, and have their length.
     pub(super) fn check_files(&self) -> Result<(), FileError> {
-        (self.first..).zip(&self.files).try_for_each(|(number, file)| {
+        let renamed = self.ahead.as_ref().map_or(0, |ahead| usize::from(ahead.is_recycled));
+        (self.first..).zip(&self.files).skip(renamed).try_for_each(|(number, file)| {
             let name = name(number);
             let checked = self.disk.check(&name, file).and_then(|()| match file.bytes()? == self.file_bytes {
                 true => Ok(()),
@@ -276,6 +320,13 @@ impl<D: Disk> Segments<D> {
             return Err(JournalError::Damaged { path, offset: bytes.min(self.file_bytes) });
         }
         Ok(file)
+    }
+}
+
+impl<D: Disk> Drop for Segments<D> {
+    /// The folder must not change, or stay locked, after its journal has ended. The next open finds any outcome.
+    fn drop(&mut self) {
+        let _ = self.end_extension();
     }
 }
 

@@ -54,9 +54,11 @@ pub(crate) const FOLDER: &str = "journal";
 /// Name of the metadata entry with the journal position up to which the tables are current.
 pub(super) const METADATA_JOURNAL: &str = "journal";
 
-/// The size of a journal segment. Creating one delays a group by a few milliseconds, and even a small store takes this
-/// much space.
+/// The size of a journal segment. Even a small store takes this much space.
 const SEGMENT_BYTES: u64 = 2 << 20;
+
+/// The next segment is prepared this many groups before it is needed, which is longer than it takes to create one.
+const GROUPS_AHEAD: u64 = 32;
 
 /// Maximum number of journal segments: enough for two overlays plus the largest record.
 const SEGMENTS_MAX: usize = 2 * (JOURNAL_BYTES_MAX / SEGMENT_BYTES) as usize + 72;
@@ -480,6 +482,7 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             let record = self.tables.overlays.encode(&changes);
             match self.append(&record, &changes) {
                 Ok(_) => {
+                    self.journal.reserve_ahead((GROUPS_AHEAD * record.len() as u64).min(SEGMENT_BYTES / 2));
                     self.active.note_write(record.len() as u64, Instant::now());
                     self.active.removals += changes.table(RECORDS).filter(|(_, value)| value.is_none()).count() as u64;
                     if self.active.journal_bytes + self.frozen.journal_bytes > IDLE_JOURNAL_BYTES {

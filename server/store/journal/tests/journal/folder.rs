@@ -140,6 +140,28 @@ fn a_full_journal_refuses_records_until_some_are_released() {
 }
 
 #[test]
+fn segments_that_are_added_in_the_background_hold_records_and_keep_to_the_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("journal");
+    let mut journal = Journal::create(&path, &SETTINGS, Position(0)).unwrap();
+    journal.reserve_ahead(u64::MAX);
+    drop(journal);
+    assert!(path.join(SECOND).exists(), "before any record needs it");
+
+    let mut journal = Journal::open(&path, &SETTINGS, Position(0), |_, _| {}).unwrap();
+    let mut ends = vec![Position(0); 3];
+    for number in 0..100 {
+        ends.push(journal.append_durably(&[number; 3_000]).unwrap());
+        journal.release(ends[ends.len() - 3]);
+        journal.reserve_ahead(SETTINGS.segment_bytes);
+        journal.check_files().unwrap();
+    }
+    drop(journal);
+    assert_eq!(fs::read_dir(&path).unwrap().count(), SETTINGS.segments_max);
+    assert_eq!(records(&path, ends[ends.len() - 3]).unwrap(), [[98; 3_000], [99; 3_000]]);
+}
+
+#[test]
 fn only_one_may_use_a_journal_and_only_its_owner() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("journal");

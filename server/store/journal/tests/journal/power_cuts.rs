@@ -102,7 +102,11 @@ impl Owner {
     /// Does something. After an error the journal must be opened again.
     fn act(&mut self, journal: &mut Journal<SimulatedDisk>) -> Result<(), JournalError> {
         match self.random.below(100) {
-            0..56 => self.append(journal),
+            0..50 => self.append(journal),
+            50..56 => {
+                journal.reserve_ahead(SEGMENT_BYTES);
+                Ok(())
+            }
             56..60 => journal.shrink(0).map(|is_shrunk| self.tally.shrunk += u64::from(is_shrunk)),
             60..80 => self.flush(journal),
             80..90 => {
