@@ -15,6 +15,8 @@ pub(super) struct BusyPoll {
     is_on: bool,
     event_at: Cell<Instant>,
     usual_gap: Cell<AverageGap>,
+    /// Whether a write was sent to a peer since the last client's call arrived.
+    is_replicating: Cell<bool>,
     is_wanted: Cell<bool>,
     wanted: Notify,
 }
@@ -22,20 +24,31 @@ pub(super) struct BusyPoll {
 impl BusyPoll {
     pub(super) fn new(is_on: bool) -> Self {
         let (event_at, usual_gap) = (Cell::new(Instant::now()), Cell::new(AverageGap::new(is_on)));
-        Self { is_on, event_at, usual_gap, is_wanted: Cell::new(false), wanted: Notify::new() }
+        let (is_replicating, is_wanted) = Default::default();
+        Self { is_on, event_at, usual_gap, is_replicating, is_wanted, wanted: Notify::new() }
+    }
+
+    /// Records that a client's call has arrived.
+    pub(super) fn note_call(&self) {
+        self.is_replicating.set(false);
     }
 
     /// Records that the worker has an event to handle.
     pub(super) fn note_event(&self, now: Instant) {
-        self.usual_gap.set(self.usual_gap.get().after(now.saturating_duration_since(self.event_at.replace(now))));
+        let gap = now.saturating_duration_since(self.event_at.replace(now));
+        if self.is_replicating.get() {
+            return;
+        }
+        self.usual_gap.set(self.usual_gap.get().after(gap));
         if self.usual_gap.get().is_worth_polling() && !self.is_wanted.replace(true) {
             self.wanted.notify_one();
         }
     }
 
     /// Records that the worker has sent a write to a peer. Beside the peer's flush, a faster wake-up is not worth the
-    /// CPU time, so polling stops until events follow each other closely again.
+    /// CPU time, so polling stops until the events of later calls follow each other closely.
     pub(super) fn note_replication(&self) {
+        self.is_replicating.set(true);
         self.usual_gap.set(AverageGap::new(self.is_on));
     }
 
@@ -104,13 +117,22 @@ mod tests {
     #[test]
     fn a_worker_does_not_poll_for_the_replies_to_replicated_writes() {
         let (polling, mut now) = (BusyPoll::new(true), Instant::now());
-        for gap_us in [100, 200, 50, 150].into_iter().cycle().take(100) {
-            now += Duration::from_micros(gap_us);
-            polling.note_event(now);
-            if gap_us == 100 {
-                polling.note_replication();
+        let mut events = |gaps_us: &[u64]| {
+            for gap_us in gaps_us {
+                now += Duration::from_micros(*gap_us);
+                polling.note_event(now);
             }
+        };
+        for _ in 0..20 {
+            polling.note_call();
+            events(&[100, 50]);
+            polling.note_replication();
+            // Each reply of a peer is several events.
+            events(&[200, 50, 0, 0, 0, 50, 0, 0, 0]);
         }
         assert!(!polling.is_wanted.get());
+        polling.note_call();
+        events(&[50; 10]);
+        assert!(polling.is_wanted.get(), "gets");
     }
 }

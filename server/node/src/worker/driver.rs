@@ -324,6 +324,7 @@ impl Driver {
         mut admitted: Option<Admitted>,
         identity: Option<Arc<Identity>>,
     ) -> Results<Reply> {
+        self.busy_poll.note_call();
         self.catch_up();
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
