@@ -61,6 +61,8 @@ struct MintedVersion {
     dot: Option<Dot>,
     clock: u64,
     siblings: u16,
+    /// Whether the client gets a sealed context that has not been made yet.
+    awaits_seal: bool,
     context: Option<Bytes>,
 }
 
@@ -192,6 +194,7 @@ impl WriteStage {
         let refusal = match reply {
             ReplicaReply::Minted(minted) => {
                 self.replicate(minted, state, shared);
+                self.seal(state, shared);
                 None
             }
             ReplicaReply::Stored | ReplicaReply::Digest(_) if self.is_resumed => {
@@ -348,7 +351,7 @@ impl WriteStage {
     fn replicate(&mut self, minted: Minted, state: &mut OperationState, shared: &mut Shared) {
         if let Some(first) = &mut self.version {
             if first.dot != minted.dot {
-                first.context = None;
+                (first.awaits_seal, first.context) = (false, None);
                 first.siblings = first.siblings.max(minted.siblings);
                 self.record = Some(minted.record);
                 let others = self.tally.quorums().replicas().without(shared.unreachable(&state.route));
@@ -368,10 +371,19 @@ impl WriteStage {
             self.checkpoint = retained.checkpoint;
         }
         self.spares = shared.spare_owners(state, self.tally.quorums().need());
-        let seal = |object| token::seal_object(&shared.config.token_key, &state.operation.address.store_key, &object);
-        let context = minted.is_sole.then(|| record::versions(&minted.record).map(seal)).flatten();
-        self.send_out(minted.record, state, shared);
-        self.version = Some(MintedVersion { dot: minted.dot, clock: minted.clock, siblings: minted.siblings, context });
+        let Minted { record, dot, clock, siblings, is_sole: awaits_seal, .. } = minted;
+        self.send_out(record, state, shared);
+        self.version = Some(MintedVersion { dot, clock, siblings, awaits_seal, context: None });
+    }
+
+    /// Makes the client's context. The best time is after the local commit, while the other owners still flush.
+    fn seal(&mut self, state: &OperationState, shared: &Shared) {
+        if let Some((version, record)) = self.version.as_mut().zip(self.record.as_ref())
+            && core::mem::take(&mut version.awaits_seal)
+        {
+            let (key, store_key) = (&shared.config.token_key, &state.operation.address.store_key);
+            version.context = record::versions(record).map(|object| token::seal_object(key, store_key, &object));
+        }
     }
 
     /// Sends the record to all nodes in use that can be reached.
@@ -503,9 +515,10 @@ impl WriteStage {
         // Reports to the witness that this put has read first, or has permanently abandoned that read. The client never
         // sees the flag.
         receipt.repaired = state.attempt.witness.is_some() && state.may_mint_again() && !state.may_catch_up_later;
+        self.seal(state, shared);
         // The version is kept: the local commit may still end, and report another one.
         let outcome = match &mut self.version {
-            Some(MintedVersion { dot: _, clock, siblings, context }) => {
+            Some(MintedVersion { clock, siblings, context, .. }) => {
                 let context = context.take().or_else(|| unsealed_context(self.record.as_ref()?, state, shared));
                 Outcome::Stored { context, siblings: *siblings, clock: *clock }
             }

@@ -202,7 +202,8 @@ impl Writer {
             return;
         }
         match self.commit(&mut replies, &operations, Pressure::Free) {
-            Ok(()) => {}
+            // The replies leave before the operations are freed.
+            Ok(()) => drop(replies),
             Err(AbortReason::Full) => self.commit_deletes(&mut replies, operations),
             Err(aborted) => replies.end_rest(&self.outcome_of(aborted)),
         }
