@@ -24,6 +24,7 @@ use core::mem;
 use slab::Slab;
 
 use crate::{
+    cpu_cache,
     custody::Custody,
     ident::StoreKey,
     layout::NodeIndex,
@@ -139,6 +140,11 @@ impl Coordinator {
     /// no node works for a client that no longer waits.
     pub fn deadline(&self, call: CallId) -> Option<Tick> {
         self.find(call.calls()).map(|pending| pending.state.deadline)
+    }
+
+    /// Prefetches the operations of calls whose results are about to be passed to [`Coordinator::step`].
+    pub fn prefetch(&self, calls: impl Iterator<Item = CallId>) {
+        calls.filter_map(|call| self.operations.get(call.calls().slot())).for_each(cpu_cache::prefetch);
     }
 
     /// The request that waits for a call; `None` if it was answered already.

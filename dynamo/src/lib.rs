@@ -45,6 +45,7 @@
 //! | Access control, quotas and storage options | [`access`] |
 //! | Cluster-wide settings | [`settings`] |
 //! | Rolling upgrades, and the values that the wire formats reserve | [`upgrade`], [`reserved`] |
+//! | Prefetching the memory of a batch | [`cpu_cache`] |
 //! | Deterministic simulation: time, seeded randomness and injected bugs | [`tick`], [`random`], [`bug`] |
 //!
 //! # Purity
@@ -72,6 +73,7 @@ pub mod cluster_time;
 pub mod codec;
 pub mod command;
 pub mod coordinator;
+pub mod cpu_cache;
 pub mod crdt;
 pub mod custody;
 pub mod departures;

@@ -8,6 +8,7 @@ use quorate_tests::repository;
 const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("bug", 0),
     ("codec", 0),
+    ("cpu_cache", 0),
     ("tick", 0),
     ("ident", 0),
     ("hlc", 0),

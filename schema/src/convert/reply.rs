@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use dynamo::{
+    cpu_cache,
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply, SUM_BYTES_MAX, Sibling},
     token,
 };
@@ -30,8 +31,13 @@ const REPLY_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// sent, so that a single get succeeds.
 pub fn encode_replies<'a>(
     mut list: capnp::struct_list::Builder<'_, wire::result::Owned>,
-    replies: impl IntoIterator<Item = &'a Reply>,
+    replies: impl IntoIterator<Item = &'a Reply> + Clone,
 ) {
+    for reply in replies.clone() {
+        if let Outcome::Stored { context: Some(context), .. } = &reply.outcome {
+            cpu_cache::prefetch(&context[..]);
+        }
+    }
     let mut bytes_left = BATCH_BYTES_MAX;
     for (at, reply) in (0..list.len()).zip(replies) {
         let result = list.reborrow().get(at);

@@ -9,9 +9,10 @@ use std::{pin::pin, rc::Rc, sync::Arc, time::Instant};
 
 use dynamo::{
     coordinator::{ForwardFailed, PeerCallResult},
+    cpu_cache,
     layout::NodeIndex,
     operation::{Failure, Outcome, Receipt, Reply},
-    replica::ReplicaReply,
+    replica::{ReplicaAction, ReplicaReply},
     tick::Tick,
 };
 use schema::{
@@ -73,6 +74,11 @@ impl ReplicaCall {
         let span = trace.and_then(|trace| call_span(&**driver, to, kind, trace));
         let (header, count) = (header(&**driver, deadline, 0, span.as_ref()), items.len());
         let custody_changed_at = driver.connector().membership.custody_changed_at();
+        for (_, operation) in &items {
+            if let ReplicaAction::Merge { record, .. } = &operation.action {
+                cpu_cache::prefetch_shared(record);
+            }
+        }
         let reply = execute.call(move |params| {
             let mut wire = params.init_as::<peer::execute_params::Builder<'_>>().init_request();
             header.encode(wire.reborrow().init_header());

@@ -414,6 +414,8 @@ impl Driver {
             self.writes.arrived().await;
             self.writes.drain(&mut completions);
             self.advance(|now, state, effects| {
+                state.coordinator.prefetch(completions.iter().map(|completion| CallId(completion.token)));
+                completions.iter().for_each(|completion| completion.progress.prefetch());
                 for Completion { token, progress } in completions.drain(..) {
                     let call = CallId(token);
                     if matches!(progress, Progress::Finished(_)) {

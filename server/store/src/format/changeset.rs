@@ -4,6 +4,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use dynamo::cpu_cache;
 
 use super::{
     key::{Key, NewValue},
@@ -55,6 +56,22 @@ impl Changeset {
     ) -> impl Iterator<Item = (Key, NewValue)> + use<'_> {
         let entries = self.find(table).map(|entries| entries.walk(from, is_forward));
         entries.into_iter().flatten().map(|(key, changed)| (key.clone(), changed.clone()))
+    }
+
+    /// Prefetches the entries of these keys, with their values.
+    pub(crate) fn prefetch<'k>(&self, table: &str, keys: impl Iterator<Item = &'k [u8]>) {
+        let Some(entries) = self.find(table) else { return };
+        entries.prefetch(keys).for_each(cpu_cache::prefetch_shared);
+    }
+
+    /// Prefetches the values of a later changeset, and the entries that it replaces.
+    pub(crate) fn prefetch_for(&self, later: &Self) {
+        for (table, changed) in &later.tables {
+            changed.iter().filter_map(|(_, value)| value.as_ref()).for_each(cpu_cache::prefetch_shared);
+            if let Some(entries) = self.find(table) {
+                entries.prefetch(changed.iter().map(|(key, _)| &key[..])).for_each(cpu_cache::prefetch_count);
+            }
+        }
     }
 
     /// Applies a later changeset on top of this one.

@@ -4,6 +4,8 @@
 
 use std::{iter, ops::Bound};
 
+use bytes::Bytes;
+use dynamo::cpu_cache;
 use hashbrown::{HashTable, hash_table::Entry};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -44,6 +46,16 @@ impl Entries {
         let hash = hash(key);
         let (_, number) = self.by_hash.find(spread(hash), |found| self.chunks.has(*found, hash, key))?;
         Some(&self.chunks.get(*number).1)
+    }
+
+    /// Prefetches the entries of `keys`, and returns their values. It compares only hashes, so a value may be that of
+    /// another key. Each loop depends only on what the one before has prefetched.
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> impl Iterator<Item = &Bytes> {
+        let hashes: Vec<u32> = keys.map(hash).collect();
+        let found = hashes.into_iter().filter_map(|hash| self.by_hash.find(spread(hash), |found| found.0 == hash));
+        let entries: Vec<_> = found.map(|(_, number)| self.chunks.get(*number)).collect();
+        entries.iter().copied().for_each(cpu_cache::prefetch);
+        entries.into_iter().filter_map(|(_, value)| value.as_ref())
     }
 
     /// Inserts a change. Returns the entry's previous change, if any.

@@ -6,7 +6,10 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use dynamo::replica::{Minted, ReplicaReply};
+use dynamo::{
+    cpu_cache,
+    replica::{Minted, ReplicaReply},
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -20,6 +23,15 @@ pub enum Progress {
     Minted(Minted),
     /// The outcome. What it reports as stored is durable.
     Finished(ReplicaReply),
+}
+
+impl Progress {
+    /// Prefetches the new record, which the writer's CPU has in its cache.
+    pub fn prefetch(&self) {
+        if let Self::Minted(minted) | Self::Finished(ReplicaReply::Minted(minted)) = self {
+            cpu_cache::prefetch_shared(&minted.record);
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

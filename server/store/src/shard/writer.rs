@@ -12,12 +12,13 @@ use std::{
 };
 
 use dynamo::{
+    cpu_cache,
     crdt::update::Update,
     feed::log::is_logged,
     hlc,
     merkle::NODE_BYTES,
     record::{self, Record},
-    replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, SOFT_PERCENT, WriteOperation},
+    replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, SOFT_PERCENT, Write, WriteOperation},
     version::Content,
 };
 
@@ -187,6 +188,7 @@ impl Writer {
         self.replica.set_writer_salt(shard.writer_salt.load(Ordering::Acquire));
         let mut batch = self.replica.begin();
         batch.reserve(admitted.len());
+        admitted.iter().for_each(|(_, operation)| prefetch_payload(operation));
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
         for (number, operation) in &admitted {
             rows.log_changes(is_logged(operation));
@@ -219,6 +221,8 @@ impl Writer {
         let committing = shard.committing();
         replies.show_minted();
         commit_changes(changes, &shard, &mut self.log, &self.space)?;
+        // Other threads have used the CPU's cache during the flush.
+        admitted.iter().for_each(|(_, operation)| prefetch_payload(operation));
         self.feed.publish(&shard, logged.heads);
         if let Some(header) = expiry_header {
             shard.expiry.publish(header);
@@ -373,6 +377,22 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
             WriteOperation::Merge { store_key, record, .. } | WriteOperation::Import { store_key, record, .. },
         ) => record::decode(store_key, record)
             .is_ok_and(|Record { object, .. }| object.live().all(|version| version.is_emptied())),
+    }
+}
+
+/// Prefetches the record or value of a usual write, which a worker's CPU has in its cache.
+fn prefetch_payload(operation: &WriteOperation) {
+    match operation {
+        WriteOperation::Merge { record, .. } | WriteOperation::Vote { record, .. } => cpu_cache::prefetch(&record[..]),
+        WriteOperation::Mint { write: Write { content: Content::Value { bytes, .. }, .. }, .. } => {
+            cpu_cache::prefetch(&bytes[..]);
+        }
+        WriteOperation::Mint { .. }
+        | WriteOperation::Import { .. }
+        | WriteOperation::Rebuild { .. }
+        | WriteOperation::Reap { .. }
+        | WriteOperation::Strip { .. }
+        | WriteOperation::Move(_) => {}
     }
 }
 

@@ -67,6 +67,8 @@ impl Overlays {
 
     /// See [`RecordCache::prefetch`].
     pub(crate) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
+        // The journal compares each new record with that of the overlay, which shares its memory with the cache.
+        self.active(|active| active.prefetch(RECORDS, keys.iter().map(|key| &key.0[..])));
         self.cache.as_ref().map(|cache| cache.prefetch(keys)).unwrap_or_default()
     }
 
@@ -128,6 +130,7 @@ impl Overlays {
     /// Shows readers a group of changes, all at once. They must be durable.
     pub(crate) fn add(&self, changes: Changeset) {
         self.layers().active.write(|active| {
+            active.prefetch_for(&changes);
             if let Some(cache) = &self.cache {
                 cache.update(&changes);
             }

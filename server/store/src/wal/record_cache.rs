@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use dynamo::ident::StoreKey;
+use dynamo::{cpu_cache, ident::StoreKey};
 use quick_cache::{
     Weighter,
     sync::{Cache, DefaultLifecycle},
@@ -23,11 +23,6 @@ const RECORD_BYTES_USUAL: u64 = 256;
 
 /// A record larger than the cache's size divided by this is not cached, because it would evict too many others.
 const PARTS_MIN: u64 = 64;
-
-/// The size of a CPU cache line, and how much of the start of a record is prefetched: a write reads what precedes the
-/// values, and the names at the end.
-const LINE_BYTES: usize = 64;
-const PREFETCHED_BYTES: usize = 320;
 
 #[derive(Debug)]
 pub(crate) struct RecordCache {
@@ -57,15 +52,10 @@ impl RecordCache {
         if self.is_paused.load(Ordering::Acquire) { None } else { self.records.get(key) }
     }
 
-    /// The cached records among `keys`, in order, prefetched into the CPU cache. A tight loop overlaps
-    /// their cache misses; between the steps of a write, each miss would stall on its own.
+    /// The cached records among `keys`, in order, prefetched into the CPU's cache.
     pub(crate) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
-        let records: Vec<_> = keys.iter().filter_map(|key| Some((*key, self.get(key)?))).collect();
-        let lines = records
-            .iter()
-            .flat_map(|(_, record)| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES).chain(record.last()));
-        std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
-        records
+        let records = keys.iter().filter_map(|key| Some((*key, self.get(key)?)));
+        records.inspect(|(_, record)| cpu_cache::prefetch(&record[..])).collect()
     }
 
     /// Adds a verified record, if it is not too long.

@@ -116,6 +116,9 @@ impl LinkOwner for Driver {
 
     fn peer_answered(self: &Rc<Self>, node: NodeIndex, answers: impl Iterator<Item = (Caller, PeerCallResult)>) {
         self.advance(|now, state, effects| {
+            let answers = Vec::from_iter(answers);
+            let own = answers.iter().filter(|(caller, _)| caller.worker == self.number);
+            state.coordinator.prefetch(own.map(|(caller, _)| caller.call));
             for (Caller { worker, call }, result) in answers {
                 if worker != self.number {
                     state.links.notify(worker, Notice::Answered(node, call, result));
