@@ -259,14 +259,16 @@ fn a_log_that_has_lost_its_end_is_refused_because_nobody_knows_what_else_was_los
 }
 
 /// Copies the files of a store that takes no writes at the moment.
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             fs::create_dir(&target).unwrap();
             copy(&entry.path(), &target);
         } else if !["ballast", "lock.mdb", "LOCK"].iter().any(|other| entry.file_name() == **other) {
-            fs::copy(entry.path(), &target).unwrap();
+            // The journal may be renaming its next segment, which has no records yet.
+            let copied = fs::copy(entry.path(), &target);
+            assert!(copied.is_ok() || from.ends_with("journal") && !entry.path().exists(), "{copied:?}");
         }
     }
 }

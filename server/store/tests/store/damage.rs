@@ -244,7 +244,9 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
             fs::create_dir(&target).unwrap();
             copy_directory(&entry.path(), &target);
         } else if !["ballast", "lock.mdb"].iter().any(|other| entry.file_name() == **other) {
-            fs::copy(entry.path(), &target).unwrap();
+            // The journal may be renaming its next segment, which has no records yet.
+            let copied = fs::copy(entry.path(), &target);
+            assert!(copied.is_ok() || from.ends_with("journal") && !entry.path().exists(), "{copied:?}");
         }
     }
 }

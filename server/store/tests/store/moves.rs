@@ -2,8 +2,6 @@
 //! record counts and Merkle trees afterwards, including after a clean restart or a kill.
 
 use std::{
-    fs,
-    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -19,7 +17,10 @@ use dynamo::{
 };
 use store::{Store, StoreConfig};
 
-use crate::support::{Worker, address, config, is_stored, put};
+use crate::{
+    damage::copy_directory,
+    support::{Worker, address, config, is_stored, put},
+};
 
 const ME: NodeIndex = NodeIndex(0);
 const OTHER: u16 = 1;
@@ -231,11 +232,11 @@ fn a_split_that_was_just_committed_survives_the_loss_of_everything_behind_it() {
     // No checkpoint changes the files while they are copied: one begins some seconds after a write.
     assert!(store.verify().is_sound());
     let before = tempfile::tempdir().unwrap();
-    copy(directory.path(), before.path());
+    copy_directory(directory.path(), before.path());
     let doubled = then(&ring, BITS + 1, |_| true);
     store.adopt(&doubled, ME).unwrap();
     let after = tempfile::tempdir().unwrap();
-    copy(directory.path(), after.path());
+    copy_directory(directory.path(), after.path());
     drop(store);
     // Right before it all rows are parents', and right behind it all are children's; a store that was killed goes on from either.
     for (files, bits) in [(before.path(), BITS), (after.path(), BITS + 1)] {
@@ -244,19 +245,6 @@ fn a_split_that_was_just_committed_survives_the_loss_of_everything_behind_it() {
         assert_sound(&store, bits, 5_000, "as it was left");
         store.adopt(&doubled, ME).unwrap();
         assert_sound(&store, BITS + 1, 5_000, "adopted");
-    }
-}
-
-/// Copies the files of a store that nobody writes to at the moment, as a kill would leave them.
-fn copy(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            fs::create_dir(&target).unwrap();
-            copy(&entry.path(), &target);
-        } else if !["ballast", "lock.mdb", "LOCK"].iter().any(|other| entry.file_name() == **other) {
-            fs::copy(entry.path(), &target).unwrap();
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests for index builds, scrubs and listings that are interrupted halfway.
 
-use std::{fs, path::Path, sync::mpsc};
+use std::{fs, sync::mpsc};
 
 use dynamo::{group::Query, ident::GROUP_BITS, operation::Address};
 
@@ -8,6 +8,7 @@ use super::{Fixture, group, item, page, wait_until};
 use crate::{
     api::{listing::GroupWalk, store::Store},
     index::{entries::INDEXED_RECORDS_MIN, jobs::Job},
+    tests::copy,
     tests::{TEST_TIMEOUT, config},
     wal::shared_tables::Pause,
 };
@@ -30,17 +31,9 @@ impl Fixture {
             shard.queue.wake();
             has_paused.try_recv().is_ok()
         });
+        fs::create_dir(directory.path().join("data")).unwrap();
         copy(&self.directory.path().join("data"), &directory.path().join("data"));
         Self { store: Store::open(&config(directory.path())).unwrap(), directory, now_ms: self.now_ms }
-    }
-}
-
-fn copy(from: &Path, to: &Path) {
-    if from.is_dir() {
-        fs::create_dir(to).unwrap();
-        fs::read_dir(from).unwrap().map(Result::unwrap).for_each(|it| copy(&it.path(), &to.join(it.file_name())));
-    } else {
-        fs::copy(from, to).unwrap();
     }
 }
 
