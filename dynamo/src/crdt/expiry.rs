@@ -3,8 +3,7 @@
 //!
 //! The later expiry wins, unless it is outdated: a replica that has missed a change of the TTL still writes the old
 //! expiry, or none, into its versions. So a state records when its expiry was set, and when it was last shortened.
-//! The records are marks of reserved lanes, which every release can store and join. Their clocks must not reverse the
-//! order of a shortened TTL and a write that has seen it, because that write's clock may be behind.
+//! The records are marks of reserved lanes, which every release can store and join. A [`TtlClock`] dates them.
 //!
 //! A replica that has missed the end of a key writes the old expiry too. If its update has no TTL of its own, merging
 //! lifts that expiry, because the update belongs to a new incarnation ([`Object::lift_ended_ttls`]).
@@ -20,7 +19,7 @@ use crate::{
 /// Its mark has the state's [`Expiry`]: the end as its sequence, or 0 if no TTL was set, and the clock as its tick.
 const SET_LANE: u64 = TTL_LANES[0];
 
-/// Its mark has the clock of the latest update that shortened the TTL as its tick.
+/// Its mark has the date of the latest update that shortened the TTL as its tick.
 const SHORTENED_LANE: u64 = TTL_LANES[1];
 
 /// Its mark has the [`Lifetime::ending`] of the latest earlier incarnation whose TTL was shortened.
@@ -37,8 +36,7 @@ pub(super) struct Expiry {
     end: u64,
     /// False if the key never expires only because no update has given it a TTL.
     is_set: bool,
-    /// When it was set ([`State::set_expiry`]). If it never was: the clock of the last version of the key's earlier
-    /// incarnations.
+    /// When it was set ([`TtlClock`]). If it never was: the date of the last version of the key's earlier incarnations.
     clock: u64,
 }
 
@@ -46,15 +44,43 @@ pub(super) struct Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lifetime {
     pub(super) expiry: Expiry,
-    /// The clock at which its TTL was last shortened; 0 if it never was.
+    /// The date at which its TTL was last shortened; 0 if it never was.
     pub(super) shortened: u64,
     /// False for a state that a release up to 0.4.0 wrote. It overrides nothing.
     is_recorded: bool,
 }
 
+/// The date of the latest TTL event that a writer has seen: a TTL that was set or shortened, a delete, or an ending.
+/// The writer's own event comes after it, even if the writer's clock is behind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TtlClock(u64);
+
+impl TtlClock {
+    pub(super) fn of(state: &State) -> Self {
+        let marks = [SET_LANE, SHORTENED_LANE, ENDED_LANE].into_iter().flat_map(|lane| state.lane(lane));
+        Self(marks.map(|mark| mark.tick).max().unwrap_or(0))
+    }
+
+    /// Includes an expiry that may have no mark.
+    pub(super) fn with(self, expiry: Expiry) -> Self {
+        Self(self.0.max(expiry.clock))
+    }
+
+    /// The date of an event that a write with this clock records.
+    pub(super) fn next(self, clock: u64) -> u64 {
+        Self(self.0.saturating_add(1)).current(clock)
+    }
+
+    /// The date of a write that records no event, such as a touch. It shares the date of the latest event, so that the
+    /// next one comes after both. An event overrides only what has an earlier date.
+    pub(super) fn current(self, clock: u64) -> u64 {
+        if bug::is_on(Bug::ReplacedTtlOverrides) { clock } else { clock.max(self.0) }
+    }
+}
+
 impl Expiry {
     /// `expires` is 0 for never, as in a version.
-    fn set(expires: u64, clock: u64) -> Self {
+    pub(super) fn set(expires: u64, clock: u64) -> Self {
         Self { end: if expires == 0 { NEVER } else { expires }, is_set: true, clock }
     }
 
@@ -81,7 +107,7 @@ impl Lifetime {
     /// A touch, a restore and an older release set a version's expiry without a mark, so it counts as set by that
     /// version.
     pub(super) fn of(version: &Version, state: &State) -> Self {
-        let own = state.set_expiry(version.expires, version.clock);
+        let own = Expiry::set(version.expires, TtlClock::of(state).current(version.clock));
         let decode = |mark: &Mark| match mark.operation.sequence {
             0 => Expiry::unset(mark.tick),
             end => Expiry::set(end, mark.tick),
@@ -92,7 +118,8 @@ impl Lifetime {
             EXPIRES_LIFTED => Expiry::unset(recorded.map(|it| it.clock).max().unwrap_or(0)),
             _ => recorded.filter(|it| it.end == own.end && version.op_id.is_none()).max().unwrap_or(own),
         };
-        Self { expiry, shortened: state.shortened_at(), is_recorded }
+        let shortened = state.lane(SHORTENED_LANE).map(|mark| mark.tick).max().unwrap_or(0);
+        Self { expiry, shortened, is_recorded }
     }
 
     /// Whether it has an earlier expiry than the other, and has replaced the other's.
@@ -144,7 +171,10 @@ impl Object {
         ended.any(|other| {
             let Some(theirs) = decode(other) else { return false };
             let has_ended = match other.is_emptied() {
-                true => theirs.deleted_at().is_some_and(|at| lifetime.expiry.clock < at && at <= version.clock),
+                // A delete's date may be ahead of its clock, and only clocks order it with an update.
+                true => theirs
+                    .deleted_at()
+                    .is_some_and(|at| lifetime.expiry.clock < at && at.min(other.clock) <= version.clock),
                 // A clock that is behind gives a later version an expiry in the past.
                 false => other.clock <= version.clock && Lifetime::of(other, &theirs).overrides(&lifetime),
             };
@@ -162,17 +192,6 @@ impl State {
         is_recorded
             && self.lane(SETTER_LANE).all(|mark| other.has_seen(mark.dot))
             && content.any(|entry| !other.has_seen(entry.dot))
-    }
-
-    /// The expiry that a write with this clock gives it. It is not dated before the shortened TTL that it replaces,
-    /// which concurrent versions may still have.
-    pub(super) fn set_expiry(&self, expires: u64, clock: u64) -> Expiry {
-        let replaced = if bug::is_on(Bug::ReplacedTtlOverrides) { 0 } else { self.shortened_at() };
-        Expiry::set(expires, clock.max(replaced))
-    }
-
-    fn shortened_at(&self) -> u64 {
-        self.lane(SHORTENED_LANE).map(|mark| mark.tick).max().unwrap_or(0)
     }
 
     /// When an empty state lost its TTL. Removing the last entry is no delete, and keeps the record of the TTL.
@@ -209,7 +228,7 @@ impl State {
             self.replace_lane(SETTER_LANE, dot, 0, 0);
         }
         if before.is_some_and(|before| expiry.end < before.end) {
-            self.replace_lane(SHORTENED_LANE, dot, 0, attempt.clock);
+            self.replace_lane(SHORTENED_LANE, dot, 0, expiry.clock);
         }
         if let Some(ending) = endings.iter().max_by_key(|it| (it.shortened, it.expiry)) {
             self.replace_lane(ENDED_LANE, dot, ending.expiry.end, ending.shortened);

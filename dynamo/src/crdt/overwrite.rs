@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{
     Content, Dot, Entry, Item, Kind, State, Writer,
-    expiry::Expiry,
+    expiry::{Expiry, TtlClock},
     update::{Attempt, Change, Update},
 };
 use crate::{
@@ -71,7 +71,7 @@ impl State {
             self.entries.dedup();
         }
         self.apply(&Update { kind: self.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) }, attempt)?;
-        self.record_expiry(attempt, None, Expiry::unset(attempt.clock), &[]);
+        self.record_expiry(attempt, None, Expiry::unset(TtlClock::of(self).next(attempt.clock)), &[]);
         let (Some(restored), version::Content::Value { hash, .. }) = (restored, content) else { return Ok(()) };
         // Reads also join the restored state, which must not cover the remaining entries.
         let cleared = self.begin(attempt);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::{
     Kind, State,
     codec::for_clients,
-    expiry::{Expiry, Lifetime},
+    expiry::{Expiry, Lifetime, TtlClock},
     retention::Retained,
     update::{Applied, Attempt, Change, Update},
     wrong_kind,
@@ -53,6 +53,8 @@ pub struct JoinedState {
     expired: Vec<Part>,
     /// The [`Lifetime::ending`]s that any of the key's versions remembers.
     endings: Vec<Lifetime>,
+    /// Covers all of the key's versions, including those of earlier incarnations.
+    ttl_clock: TtlClock,
     /// The dots of its versions, or of those that they repeat.
     origins: Vec<Dot>,
 }
@@ -184,6 +186,8 @@ impl JoinedState {
             }
         }
         joined.endings = parts.iter().flat_map(|part| part.state.endings()).collect();
+        let ttl_clocks = parts.iter().map(|part| TtlClock::of(&part.state).with(part.lifetime.expiry));
+        joined.ttl_clock = ttl_clocks.max().unwrap_or_default();
         let with_content = parts.iter().filter(|part| !part.version.is_emptied());
         let lifetimes: Vec<Lifetime> = with_content.map(|part| part.lifetime).collect();
         for part in &mut parts {
@@ -288,11 +292,12 @@ impl JoinedState {
             self.state.retired = 0;
         }
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
+        let date = self.ttl_clock.next(attempt.clock);
         let expiry = match kept_expiry {
-            _ if is_new && clears && self.state.kind().is_none() => Expiry::unset(attempt.clock),
+            _ if is_new && clears && self.state.kind().is_none() => Expiry::unset(date),
             Some(kept) if expires == 0 || !is_new => kept,
-            None if expires == 0 => Expiry::unset(last_clock),
-            Some(_) | None => self.state.set_expiry(expires, attempt.clock),
+            None if expires == 0 => Expiry::unset(self.ttl_clock.current(last_clock)),
+            Some(_) | None => Expiry::set(expires, date),
         };
         self.state.record_expiry(attempt, expiry_before, expiry, &endings);
         self.state.record_fallback_put(update, attempt);

@@ -16,7 +16,7 @@ use crate::{
     hlc::clock_of,
     ident::OpId,
     layout::ConflictRule::Siblings,
-    version::{Object, Version},
+    version::{Content, Object, Version},
 };
 
 const KINDS: [Kind; 3] = [Kind::Counter, Kind::Set, Kind::Map];
@@ -362,4 +362,62 @@ fn a_replica_that_missed_an_extension_by_a_clock_that_is_behind_does_not_undo_it
             }
         }
     });
+}
+
+/// Every kind of key after [`shortened`] and each of the [`EXTENSIONS`].
+fn extended() -> impl Iterator<Item = (Kind, [Replica; 2], Object)> {
+    KINDS.into_iter().flat_map(|kind| {
+        EXTENSIONS.map(|extend| {
+            let ([a, mut b], mut object) = shortened(kind);
+            extend(&mut object, &mut b, kind);
+            (kind, [a, b], object)
+        })
+    })
+}
+
+#[test]
+fn a_shorter_ttl_replaces_an_extension_by_a_clock_that_is_still_behind() {
+    for (kind, [mut a, mut b], mut object) in extended() {
+        let mut stale = object.clone();
+        mint(&mut stale, &mut b, &addition(kind, "second"), 190, 0);
+        expire(&mut object, &mut a, kind, 200, 300);
+        object.merge(&stale);
+        assert_eq!([299, 300].map(|now| found(&object, kind, now)), [Some((2, 300)), None]);
+    }
+}
+
+#[test]
+fn a_delete_ends_an_extension_by_a_clock_that_is_still_behind() {
+    for (kind, [mut a, mut b], object) in extended() {
+        let (mut updated, mut overwritten) = (object.clone(), object.clone());
+        mint(&mut updated, &mut a, &Update { kind, changes: vec![Change::Clear] }, 200, 0);
+        let mut state = JoinedState::of(&object, 200).state;
+        let delete = Attempt { clock: 200, ..a.attempt(OpId::NONE, false) };
+        state.overwrite(&Content::Value { hash: 0, bytes: text("plain") }, &delete).unwrap();
+        let Updated { content, expires, .. } = Updated::new(&state, 0);
+        overwritten.versions.clear();
+        overwritten.add(Version { dot: delete.dot, op_id: OpId::NONE, clock: 200, expires, content });
+        // Only an addition after the delete belongs to the next incarnation.
+        for (now, expires) in [(190, 9_000), (210, 0)] {
+            for deleted in [&updated, &overwritten] {
+                let mut stale = object.clone();
+                mint(&mut stale, &mut b, &addition(kind, "second"), now, 0);
+                stale.merge(deleted);
+                assert_eq!(found(&stale, kind, 8_999), Some((1, expires)), "{kind:?}, at {now}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_shorter_ttl_replaces_one_from_a_clock_that_was_ahead() {
+    for kind in KINDS {
+        let ([mut a, mut b], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+        mint(&mut object, &mut a, &addition(kind, "first"), 500, 9_000);
+        let mut stale = object.clone();
+        mint(&mut stale, &mut a, &addition(kind, "second"), 510, 0);
+        attempt(&mut object, &mut b, &Update { kind, changes: Vec::new() }, false, (200, 600));
+        object.merge(&stale);
+        assert_eq!([599, 600].map(|now| found(&object, kind, now)), [Some((2, 600)), None]);
+    }
 }

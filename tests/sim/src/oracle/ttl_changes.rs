@@ -1,5 +1,6 @@
 //! Models which of the concurrent versions of a counter, set or map decides its expiry. A TTL that was shortened
-//! overrides those that were set before, and any TTL overrides the lack of one.
+//! overrides those that were set before, and any TTL overrides the lack of one. A change of the TTL comes after those
+//! that its writer has seen, whatever the clocks.
 //!
 //! An update without a TTL does not keep that of an incarnation which had already ended.
 //!
@@ -20,6 +21,18 @@ pub(super) struct TtlHistory {
     /// It was last shortened between these.
     shortened_low: u64,
     shortened_high: u64,
+    /// No change of the TTL in its history is dated later.
+    dated_high: u64,
+    /// The number of the version that set its expiry, if that is certain.
+    setter: Option<usize>,
+    /// The setter of the expiry that its shortened TTL has replaced, if that is certain.
+    replaced: Option<usize>,
+}
+
+/// The version that all of them name.
+fn agreed(mut numbers: impl Iterator<Item = Option<usize>>) -> Option<usize> {
+    let first = numbers.next()?;
+    first.filter(|_| numbers.all(|other| other == first))
 }
 
 impl Lifetime {
@@ -37,13 +50,17 @@ impl Oracle {
         &mut self,
         (key, number): (KeyNumber, usize),
         (before, known): (&Lives, &Dots),
-        change: Option<bool>,
+        (change, is_touch): (Option<bool>, bool),
         version: &Version,
     ) {
         let end = Lifetime::exactly(version.expires).low;
         let inherited = before.iter().filter(|(_, life)| life.low == end).map(|(number, _)| self.ttl(key, *number));
         let mut ttl = TtlHistory {
             set: inherited.clone().map(|it| it.set).min().unwrap_or(0),
+            dated_high: version.clock.max(self.dated_high(key, known) + 1),
+            // A touch may renew the date of an expiry that it does not change.
+            setter: agreed(inherited.clone().map(|it| it.setter)).filter(|_| change.is_none() && !is_touch),
+            replaced: agreed(inherited.clone().map(|it| it.replaced)),
             shortened_low: inherited.map(|it| it.shortened_low).min().unwrap_or(0),
             shortened_high: known.iter().map(|number| self.ttl(key, number).shortened_high).max().unwrap_or(0),
         };
@@ -51,10 +68,12 @@ impl Oracle {
             // A recognized retry may have inherited the same expiry.
             if before.iter().all(|(_, life)| life.low != end) {
                 (ttl.set, ttl.shortened_low) = (version.clock, if is_shorter { version.clock } else { 0 });
+                let latest = before.iter().max_by_key(|(_, life)| life.low).filter(|_| is_shorter);
+                (ttl.setter, ttl.replaced) = (Some(number), latest.and_then(|(it, _)| self.ttl(key, *it).setter));
             }
             let follows_delete = before.iter().any(|(it, _)| self.keys[key].minted[*it].expires == EXPIRES_EMPTIED);
             if follows_delete || end < Lifetime::latest(before).high {
-                ttl.shortened_high = ttl.shortened_high.max(version.clock);
+                ttl.shortened_high = ttl.dated_high;
             }
         }
         self.keys[key].expiries.ttls.insert(number, ttl);
@@ -65,10 +84,12 @@ impl Oracle {
         let mut overridden = self.at_earliest(key, lives, known);
         for (number, life) in &mut overridden {
             let clock = self.keys[key].minted[*number].clock;
-            // A version comes after the shortened TTLs that it has seen, even if its clock is behind.
-            let written = clock.max(self.ttl(key, *number).shortened_high);
+            let own = self.ttl(key, *number);
             let overriding = lives.iter().filter(|(other, its)| {
-                its.low > EXPIRES_EMPTIED && clock < its.low && written < self.ttl(key, *other).shortened_low
+                let theirs = self.ttl(key, *other);
+                let is_replaced = own.setter.is_some() && own.setter == theirs.replaced;
+                let is_earlier = clock.max(own.dated_high) < theirs.shortened_low;
+                its.low > EXPIRES_EMPTIED && clock < its.low && (is_replaced || is_earlier)
             });
             life.high = overriding.map(|(_, its)| its.high).fold(life.high, u64::min);
             life.low = life.low.min(life.high);
@@ -103,9 +124,10 @@ impl Oracle {
         let has_its_ttl =
             |seen: usize| truth.minted[seen].expires == version.expires || !truth.expiries.touches.is_empty();
         truth.minted.iter().enumerate().any(|(ending, it)| {
-            (set + 1..=version.clock).contains(&it.clock)
+            it.clock <= version.clock
                 && (EXPIRES_EMPTIED..=version.clock).contains(&it.expires)
                 && states.history(ending).possible.iter().any(has_its_ttl)
+                && set < it.clock.max(self.dated_high(key, &states.history(ending).possible))
         })
     }
 
@@ -142,7 +164,19 @@ impl Oracle {
         (EXPIRES_EMPTIED + 1..their_end).contains(&end) && (has_no_ttl || ours.shortened_high > theirs.set)
     }
 
+    /// The latest date that a change of the TTL in these versions can have. One that is no update may be a delete.
+    fn dated_high(&self, key: KeyNumber, versions: &Dots) -> u64 {
+        let truth = &self.keys[key];
+        versions.iter().fold(0, |high, number| match truth.expiries.ttls.get(&number) {
+            Some(ttl) => high.max(ttl.dated_high),
+            None => truth.minted[number].clock.max(high + 1),
+        })
+    }
+
     fn ttl(&self, key: KeyNumber, number: usize) -> TtlHistory {
-        self.keys[key].expiries.ttls.get(&number).copied().unwrap_or_default()
+        let truth = &self.keys[key];
+        let ttl = truth.expiries.ttls.get(&number).copied().unwrap_or_default();
+        // A collapse may have given it the expiry of another version.
+        TtlHistory { setter: ttl.setter.filter(|_| !truth.collapsed.contains(number)), ..ttl }
     }
 }

@@ -286,7 +286,7 @@ impl Oracle {
         let latest = Lifetime::latest(&lives);
         if terms.is_touch {
             let extended = latest.low.max(write.expires)..=latest.high.max(write.expires);
-            self.note_ttl((key, number), (&written, known), (end > latest.high).then_some(false), &version);
+            self.note_ttl((key, number), (&written, known), ((end > latest.high).then_some(false), true), &version);
             if !version.is_emptied() && (latest.high <= now || !extended.contains(&end)) {
                 self.broken(Invariant::I16, || {
                     format!("a touch moves the expiry of key {key} from {latest:?} to {end}")
@@ -368,7 +368,7 @@ impl Oracle {
             self.broken(Invariant::I15, || format!("n{node} mints {text}: {problem}"));
         }
         let change = (write.expires != 0 && version.expires == write.expires).then_some(shortens);
-        self.note_ttl((key, number), (&written, known), change, &version);
+        self.note_ttl((key, number), (&written, known), (change, false), &version);
         self.check_late_removal(key, op);
         Some((version, kept_dots))
     }
