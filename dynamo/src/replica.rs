@@ -397,6 +397,8 @@ pub struct Replica {
     /// be read again for every batch.
     partitions: ByPartition<PartitionRow>,
     limits: Limits,
+    /// The latest write to any record that it has reaped since it started. Earlier writes may have left no trace.
+    reaped_clock: u64,
     /// Of the operation that is being applied.
     report: MergeReport,
 }
@@ -405,7 +407,8 @@ impl Replica {
     /// A replica for one shard. `nonce` is randomness drawn for this process start and this shard alone; new actors are
     /// derived from it.
     pub fn new(nonce: Nonce, limits: Limits) -> Self {
-        Self { actors: Actors::new(nonce), partitions: ByPartition::default(), limits, report: MergeReport::default() }
+        let (actors, partitions) = (Actors::new(nonce), ByPartition::default());
+        Self { actors, partitions, limits, reaped_clock: 0, report: MergeReport::default() }
     }
 
     /// Starts a batch in a new write transaction.

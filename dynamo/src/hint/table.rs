@@ -166,7 +166,7 @@ impl<R: HintRows> Work<'_, R> {
             Err(failure) => return Ok(ReplicaReply::Failed(failure)),
         };
         let partition = self.partition();
-        let minter = Minter { actors: &mut self.table.actors, partition, writer: None, floor: 0 };
+        let minter = Minter { actors: &mut self.table.actors, partition, writer: None, floor: 0, reaped_clock: 0 };
         let minted = match mint(minter, &self.table.limits, stored, address, write) {
             MintOutcome::Ended(outcome) => return Ok(outcome),
             MintOutcome::New { minted, .. } => minted,

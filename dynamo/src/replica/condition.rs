@@ -12,8 +12,14 @@ use crate::{
 };
 
 /// Checks the condition of a write that the replica does not recognize as a retry, if it has one.
-pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Result<(), Failure> {
+pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory, reaped_clock: u64) -> Result<(), Failure> {
     let (Some(condition), MintBasis::Context(seen)) = (write.fencing.condition, &write.basis) else { return Ok(()) };
+    // The key may have been deleted and reaped since an earlier attempt, unless it still has just what was read.
+    let may_be_reaped = condition.retried_since.is_some_and(|since| (1..=reaped_clock).contains(&since));
+    if may_be_reaped && object.versions.is_empty() {
+        let message = "the key may have been deleted since this update began; nothing was written";
+        return Err(Failure::new(ErrorCode::Conflict, message).after_another());
+    }
     let is_unseen = |version: &Version| !seen.context.covers(object.change_dot(version));
     if object.versions.iter().any(is_unseen) && !bug::is_on(Bug::UpdateIgnoresUnseenVersion) {
         let message = "another client has written the key since this update read it; nothing was written. Try again";
@@ -21,7 +27,7 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory) -> Resul
         let is_certain = condition
             .retried_since
             .is_none_or(|since| remembers(object, since, memory) && lists_every_removal(object, &seen.context));
-        return Err(if is_certain { conflict } else { conflict.after_another() });
+        return Err(if is_certain && !may_be_reaped { conflict } else { conflict.after_another() });
     }
     // A touch adds no version, so it may have moved the expiry that the write inherits.
     if is_inherited(write.expires) {

@@ -46,8 +46,8 @@ impl<R: Rows> Work<'_, R> {
         let before = stored.as_ref().map(PreviousRecord::of);
         let row = self.replica.partitions.get(&self.partition);
         let (mut writer, floor) = row.map_or((None, 0), |row| (row.writer, row.floor.clock));
-        let minter =
-            Minter { actors: &mut self.replica.actors, partition: self.partition, writer: Some(&mut writer), floor };
+        let (actors, reaped_clock) = (&mut self.replica.actors, self.replica.reaped_clock);
+        let minter = Minter { actors, partition: self.partition, writer: Some(&mut writer), floor, reaped_clock };
         let (object, minted) = match mint(minter, &self.replica.limits, stored, address, write) {
             MintOutcome::Ended(outcome) => return Ok(outcome),
             MintOutcome::New { object, minted } => (object, minted),
@@ -152,7 +152,7 @@ fn mint_plain(
         if write.may_undo_touch() {
             return needs_majority(write.fencing.may_catch_up, condition::unknown_expiry());
         }
-        condition::apply(&object, &mut write, limits.memory)?;
+        condition::apply(&object, &mut write, limits.memory, minter.reaped_clock)?;
         let spared = spared_by_delete(&object, &write, now);
         let (mut basis, mut restored) = (write.basis, Vec::<Version>::new());
         if let Some((step, written)) = write.fencing.undeletes {

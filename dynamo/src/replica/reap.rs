@@ -29,13 +29,19 @@ impl<R: Rows> Work<'_, R> {
             return self.rewrite(stored, |object| object.release_pins(digest));
         }
         let before = PreviousRecord::of(&stored);
+        let is_unchanged = [digest, !digest].contains(&before.digest);
+        if is_unchanged {
+            let Object { versions, spent, .. } = &stored.record.object;
+            let clocks = versions.iter().map(|version| version.clock).chain(spent.iter().map(|spent| spent.clock));
+            self.replica.reaped_clock = clocks.fold(self.replica.reaped_clock, u64::max);
+        }
         // Only the sweep knows the conflict rule. A record that is hidden under any rule is also hidden under the one
         // used here.
         let is_hidden = before.digest == !digest && stored.record.object.is_hidden(ConflictRule::LastWriterWins, clock);
         if is_hidden && !bug::is_on(Bug::ReapHiddenAtOnce) {
             return self.rewrite(stored, |object| object.collapse(clock));
         }
-        if ![digest, !digest].contains(&before.digest) && !bug::is_on(Bug::ReapChanged) {
+        if !is_unchanged && !bug::is_on(Bug::ReapChanged) {
             return Ok(refuse("the record has changed since it was checked; nothing was done, check it again"));
         }
         if !stored.record.object.is_settled() {

@@ -42,6 +42,8 @@ pub(crate) struct Minter<'m> {
     pub(crate) writer: Option<&'m mut Option<Dot>>,
     /// The highest write fence of the partition's reaped records.
     pub(crate) floor: u64,
+    /// See [`super::Replica::reaped_clock`].
+    pub(crate) reaped_clock: u64,
 }
 
 /// The states that a plain write replaces.

@@ -121,7 +121,7 @@ impl Owners {
     fn mint(&mut self, node: usize, write: Write) -> ReplicaReply {
         let (_, actors, held) = &mut self.nodes[node];
         let stored = StoredRecord::read(&address().store_key, record_of(held)).unwrap();
-        let minter = Minter { actors, partition: (0, 0), writer: None, floor: self.floor.clock };
+        let minter = Minter { actors, partition: (0, 0), writer: None, floor: self.floor.clock, reaped_clock: 0 };
         match mint(minter, &Limits::new(1 << 20), Some(stored), &address(), write) {
             MintOutcome::Ended(reply) => reply,
             MintOutcome::New { object, minted } => {

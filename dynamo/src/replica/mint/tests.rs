@@ -83,7 +83,8 @@ impl Replicas {
         let pinning = if after == 0 { Pinning::Never } else { Pinning::Fenced { after } };
         let write =
             Write { fencing: WriteFencing { pinning, ..WriteFencing::default() }, ..write(operation, basis, wall_ms) };
-        let minter = Minter { actors: &mut self.actors[at], partition: (0, 0), writer: None, floor: 0 };
+        let minter =
+            Minter { actors: &mut self.actors[at], partition: (0, 0), writer: None, floor: 0, reaped_clock: 0 };
         let minting =
             mint_plain(minter, &Limits::new(100), (Bytes::new(), self.objects[at].clone()), &address(), write);
         let Ok(MintOutcome::New { object, minted }) = minting else { panic!("the attempt was refused") };
@@ -214,7 +215,8 @@ fn a_touch_of_a_counter_keeps_a_retried_sibling() {
         let content = Content::Value { bytes, hash: 0 };
         let write = Write { content, expires: hlc::clock_of(expires_ms), ..write(expires_ms, MintBasis::Local, 1) };
         let terms = UpdateTerms { is_touch: changes.is_empty(), ..UpdateTerms::default() };
-        let minter = Minter { actors: &mut replicas.actors[0], partition: (0, 0), writer: None, floor: 0 };
+        let minter =
+            Minter { actors: &mut replicas.actors[0], partition: (0, 0), writer: None, floor: 0, reaped_clock: 0 };
         let minting =
             update::mint(minter, &Limits::new(1_000), replicas.objects[0].clone(), &address(), (write, terms));
         let Ok(MintOutcome::New { object, .. }) = minting else { panic!("the update was refused") };
@@ -250,7 +252,7 @@ fn the_last_undelete_spends_the_pin_of_the_delete_but_not_those_of_its_siblings(
         if undeletes.is_none() {
             retry.content = Content::Tombstone;
         }
-        let minter = Minter { actors: &mut actors, partition: (0, 0), writer: None, floor: 0 };
+        let minter = Minter { actors: &mut actors, partition: (0, 0), writer: None, floor: 0, reaped_clock: 0 };
         let minting = mint_plain(minter, &Limits::new(100), (Bytes::new(), stored), &address(), retry);
         let Ok(MintOutcome::New { object, .. }) = minting else { panic!("the attempt was refused") };
         stored = object;
@@ -264,7 +266,7 @@ fn the_last_undelete_spends_the_pin_of_the_delete_but_not_those_of_its_siblings(
 /// Mints on one replica, whose record remembers two overwritten operations.
 fn mint_on(object: &mut Object, actors: &mut Actors, write: Write) -> Result<(), Failure> {
     let limits = Limits { value_bytes_max: 100, siblings_max: 10, memory: Memory { spent_max: 2, ..Memory::DEFAULT } };
-    let minter = Minter { actors, partition: (0, 0), writer: None, floor: 0 };
+    let minter = Minter { actors, partition: (0, 0), writer: None, floor: 0, reaped_clock: 0 };
     if let MintOutcome::New { object: new, .. } =
         mint_plain(minter, &limits, (Bytes::new(), object.clone()), &address(), write)?
     {
@@ -303,6 +305,20 @@ fn a_retried_update_that_the_record_may_have_forgotten_is_in_doubt() {
         doubts.push(mint_on(&mut object, &mut actors, retry.clone()).unwrap_err().maybe_applied);
     }
     assert_eq!(doubts, [false, false, false, true]);
+}
+
+#[test]
+fn a_retried_update_is_in_doubt_if_a_later_write_was_reaped() {
+    let (absent, mut recreated) = (Object::new(), Object::new());
+    mint_on(&mut recreated, &mut Actors::new(Nonce([1; 32])), write(1, MintBasis::Local, 30)).unwrap();
+    let doubt = |object: &Object, read: &Object, reaped_ms| {
+        let mut retry = conditional(write(100, context_of(read), 40), Some(hlc::clock_of(10)));
+        let result = super::condition::apply(object, &mut retry, Memory::DEFAULT, hlc::clock_of(reaped_ms));
+        result.err().map(|failure| failure.maybe_applied)
+    };
+    assert_eq!([9, 20].map(|reaped_ms| doubt(&absent, &absent, reaped_ms)), [None, Some(true)]);
+    assert_eq!([9, 20].map(|reaped_ms| doubt(&recreated, &absent, reaped_ms)), [Some(false), Some(true)]);
+    assert_eq!(doubt(&recreated, &recreated, 20), None, "it still has what was read");
 }
 
 #[test]
