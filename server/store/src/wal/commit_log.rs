@@ -482,7 +482,9 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
             let record = self.tables.overlays.encode(&changes);
             match self.append(&record, &changes) {
                 Ok(_) => {
-                    self.journal.reserve_ahead((GROUPS_AHEAD * record.len() as u64).min(SEGMENT_BYTES / 2));
+                    if !self.is_short_of_space {
+                        self.journal.reserve_ahead((GROUPS_AHEAD * record.len() as u64).min(SEGMENT_BYTES / 2));
+                    }
                     self.active.note_write(record.len() as u64, Instant::now());
                     self.active.removals += changes.table(RECORDS).filter(|(_, value)| value.is_none()).count() as u64;
                     if self.active.journal_bytes + self.frozen.journal_bytes > IDLE_JOURNAL_BYTES {
