@@ -117,7 +117,7 @@ def has_built_index(data: Path, key: bytes) -> bool:
     No metric says so. This searches its files for the marker and the entry of `server/store/src/index/entries.rs`.
     """
     stored = b"".join(file.read_bytes() for file in (data / "data").rglob("*") if file.is_file())
-    scopes = set(re.findall(rb"(?s)\x80(\x81.{4})\x01\0{8}", stored))
+    scopes = set(re.findall(rb"(?s)\x80(\x81.{4})[\x01\x03]\0{8}", stored))
     return any(re.search(rb"(?s)%b.{8}%b" % (re.escape(scope), re.escape(key)), stored) for scope in scopes)
 
 
