@@ -113,8 +113,10 @@ impl Oracle {
         self.told(op_id, result);
         let key = self.number(&operation.address.store_key);
         let KeyTruth { expiries: Expiries { touches, seen, .. }, revisions, .. } = &mut self.keys[key];
+        // A collapse or a lifted TTL also changes an expiry, but not to one that this touch has requested.
         let is_only_cause = |expires: &u64| {
-            revisions.iter().all(|revision| revision.expires != *expires)
+            touches.iter().any(|(_, until, by)| until == expires && by == op_id)
+                && revisions.iter().all(|revision| revision.expires != *expires)
                 && touches.iter().all(|(_, until, by)| until != expires || by == op_id)
         };
         let has_effect = result != ClientResult::Stored && seen.values().any(|all| all[1..].iter().any(is_only_cause));

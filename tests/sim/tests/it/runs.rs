@@ -726,6 +726,12 @@ fn a_touch_of_a_set_holds_after_the_clock_has_gone_back_before_a_shortened_ttl()
 }
 
 #[test]
+fn a_refused_touch_is_not_blamed_for_an_expiry_that_it_did_not_request() {
+    let plan = Options { is_extended: true, ..options() }.recorded_plan(95_300_026);
+    sound(Plan { operations: 150, ..plan.with_expires().with_cold_reads().with_lww_regions().with_cluster_time() });
+}
+
+#[test]
 fn a_watch_that_reads_one_vote_delivers_a_strong_put_that_was_touched_since() {
     let options = Options { is_strong: true, is_extended: true, ..options() };
     for seed in [98_013, 98_758] {
