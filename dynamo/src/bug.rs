@@ -193,6 +193,10 @@ pub enum Bug {
     PruningLeavesNoMark,
     /// The retry of an update concludes that it was never stored, although another coordinator may have removed it.
     UpdateTrustsOtherCoordinator,
+    /// The retry of an update concludes that it was never stored, although its record may have been reaped since.
+    UpdateIgnoresReaping,
+    /// The retry of an update that conflicts leaves no write fence against its earlier attempts.
+    ConflictStoresNoFence,
     /// An update keeps the TTL of a value that had been deleted or had expired.
     EndedTtlInherited,
     /// The autopilot waits for a newcomer's join delay even after it has passed.

@@ -22,8 +22,8 @@ use super::{
 use crate::{
     ident::StoreKey,
     layout::View,
-    operation::{ErrorCode, Failure},
-    record,
+    operation::{Address, ErrorCode, Failure},
+    record::{self, Record},
     version::Object,
 };
 
@@ -173,6 +173,20 @@ impl<R: Rows> Work<'_, R> {
         }
         self.rows.put_record(&self.store_key, encoded)?;
         self.rows.changed(&self.store_key, before.map(|before| before.digest), Some(after.digest))
+    }
+
+    /// Stores a change of a record that adds no version.
+    pub(super) fn rewrite(
+        mut self,
+        stored: StoredRecord,
+        change: impl FnOnce(&mut Object),
+    ) -> Result<ReplicaReply, R::Error> {
+        let before = PreviousRecord::of(&stored);
+        let Record { bucket, key, mut object, .. } = stored.record;
+        change(&mut object);
+        let encoded = record::encode(&Address { store_key: self.store_key, bucket, key }, &object);
+        self.store(Some(before), &object, Bytes::from(encoded))?;
+        Ok(ReplicaReply::Stored)
     }
 
     /// Handles an operation on a damaged record: nothing is merged with it, and nothing may rely on it.

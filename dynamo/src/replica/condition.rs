@@ -3,7 +3,7 @@
 //!
 //! This is not consensus. It orders the updates that one node coordinates, and those of two nodes become siblings.
 
-use super::{MintBasis, Write};
+use super::{MintBasis, Pinning, Write};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -15,7 +15,8 @@ use crate::{
 pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory, reaped_clock: u64) -> Result<(), Failure> {
     let (Some(condition), MintBasis::Context(seen)) = (write.fencing.condition, &write.basis) else { return Ok(()) };
     // The key may have been deleted and reaped since an earlier attempt, unless it still has just what was read.
-    let may_be_reaped = condition.retried_since.is_some_and(|since| (1..=reaped_clock).contains(&since));
+    let may_be_reaped = condition.retried_since.is_some_and(|since| (1..=reaped_clock).contains(&since))
+        && !bug::is_on(Bug::UpdateIgnoresReaping);
     if may_be_reaped && object.versions.is_empty() {
         let message = "the key may have been deleted since this update began; nothing was written";
         return Err(Failure::new(ErrorCode::Conflict, message).after_another());
@@ -38,6 +39,13 @@ pub(super) fn apply(object: &Object, write: &mut Write, memory: Memory, reaped_c
 }
 
 impl Write {
+    /// The write fence that the retry of an update stores even if it conflicts. Its client concludes that no attempt
+    /// has an effect, but the version that it conflicts with may be reaped before an earlier attempt arrives.
+    pub(super) fn fence_on_conflict(&self) -> Option<u64> {
+        let Pinning::Fenced { after } = self.fencing.pinning else { return None };
+        (self.fencing.condition.is_some() && !bug::is_on(Bug::ConflictStoresNoFence)).then_some(after)
+    }
+
     /// Whether it could undo an acknowledged touch, and so end the key early.
     pub(crate) fn may_undo_touch(&self) -> bool {
         is_inherited(self.expires)

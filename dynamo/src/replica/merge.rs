@@ -168,6 +168,7 @@ fn refuse(error: RecordError) -> Failure {
 }
 
 /// The verified record of a key before an operation changes it.
+#[derive(Clone)]
 pub(crate) struct StoredRecord {
     pub(crate) bytes: Bytes,
     pub(crate) record: Record,

@@ -44,12 +44,19 @@ impl<R: Rows> Work<'_, R> {
         write: Write,
     ) -> Result<ReplicaReply, R::Error> {
         let before = stored.as_ref().map(PreviousRecord::of);
+        let on_conflict = write.fence_on_conflict().and_then(|fence| Some((stored.clone()?, fence)));
         let row = self.replica.partitions.get(&self.partition);
         let (mut writer, floor) = row.map_or((None, 0), |row| (row.writer, row.floor.clock));
         let (actors, reaped_clock) = (&mut self.replica.actors, self.replica.reaped_clock);
         let minter = Minter { actors, partition: self.partition, writer: Some(&mut writer), floor, reaped_clock };
         let (object, minted) = match mint(minter, &self.replica.limits, stored, address, write) {
-            MintOutcome::Ended(outcome) => return Ok(outcome),
+            MintOutcome::Ended(outcome) => {
+                let is_conflict = matches!(outcome, ReplicaReply::Failed(Failure { code: ErrorCode::Conflict, .. }));
+                if is_conflict && let Some((stored, fence)) = on_conflict {
+                    self.rewrite(stored, |object| object.raise_write_fence(fence))?;
+                }
+                return Ok(outcome);
+            }
             MintOutcome::New { object, minted } => (object, minted),
         };
         // Must come first: if anything fails from here on, this actor must not mint again.
@@ -63,7 +70,7 @@ impl<R: Rows> Work<'_, R> {
 }
 
 pub(crate) enum MintOutcome {
-    /// Nothing is to be stored: the write was refused, or was a retry that changes nothing.
+    /// No version is to be stored: the write was refused, or was a retry that changes nothing.
     Ended(ReplicaReply),
     /// A version was minted or pinned, and its record must be stored. If that fails, its actor must not mint again.
     New {

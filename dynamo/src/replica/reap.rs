@@ -5,8 +5,6 @@
 //! leftover copy cannot hide a later put. The other operations *strip* the bytes of expired values, *collapse* values
 //! that no read can return into dead ones, and release *pins* (entries that remember retried writes).
 
-use bytes::Bytes;
-
 use super::{
     ReplicaReply, Rows, StoredRecord,
     apply::{PreviousRecord, Work},
@@ -14,8 +12,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     layout::ConflictRule,
-    operation::{Address, ErrorCode, Failure},
-    record::{self, Record},
+    operation::{ErrorCode, Failure},
     version::Object,
 };
 
@@ -79,15 +76,6 @@ impl<R: Rows> Work<'_, R> {
             return Ok(ReplicaReply::Absent);
         };
         self.rewrite(stored, |object| object.strip(clock))
-    }
-
-    fn rewrite(mut self, stored: StoredRecord, change: impl FnOnce(&mut Object)) -> Result<ReplicaReply, R::Error> {
-        let before = PreviousRecord::of(&stored);
-        let Record { bucket, key, mut object, .. } = stored.record;
-        change(&mut object);
-        let encoded = record::encode(&Address { store_key: self.store_key, bucket, key }, &object);
-        self.store(Some(before), &object, Bytes::from(encoded))?;
-        Ok(ReplicaReply::Stored)
     }
 }
 

@@ -2,6 +2,7 @@
 //! against reference models, and counterexamples.
 
 mod agreement;
+mod conflicting_retries;
 mod counterexamples;
 mod data_types;
 mod delta;

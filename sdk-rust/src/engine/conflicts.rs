@@ -28,7 +28,7 @@ impl Entry {
         // Any other node may have forwarded an attempt.
         let has_one_coordinator = self.asked.iter().chain(&self.last).all(|link| Some(*link) == first_owner);
         if has_one_coordinator && !self.has_failed_in_doubt && !self.has_moved {
-            // An attempt that is still on its way to this node will find the same version.
+            // The node has stored a write fence against the attempts that are still on their way to it.
             self.maybe_applied = may_have_forgotten;
             return AfterConflict::Fail;
         }
