@@ -36,6 +36,8 @@ mod reaping;
 mod regions;
 #[cfg(feature = "bugs")]
 mod retries;
+#[cfg(feature = "bugs")]
+mod scripts;
 
 #[cfg(feature = "bugs")]
 mod searches;

@@ -60,6 +60,7 @@ mod queue;
 mod reaping;
 pub mod regions;
 mod registers;
+mod retried_updates;
 mod ring;
 mod script;
 mod serving;

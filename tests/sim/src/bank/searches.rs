@@ -11,7 +11,7 @@ use std::{
 
 use dynamo::bug::{self, Bug};
 
-use super::{EXPECTED, plans};
+use super::{EXPECTED, plans, scripts};
 use crate::{
     invariant::{Invariant, Violation},
     options::Options,
@@ -65,6 +65,9 @@ fn is_named(which: Bug, name: &str) -> bool {
 }
 
 fn run_seed(which: Bug, seed: u64, options: &Options, is_shown: bool) -> Run {
+    if let Some(run) = scripts::run(which, seed, is_shown) {
+        return run;
+    }
     let is_fixed = options.is_ring && !plans::has_own_ring(which);
     let plan = if is_fixed { Plan::changing(seed) } else { plans::plan(which, seed) };
     runs::run(options.limited(plan), is_shown)

@@ -58,6 +58,11 @@ impl Network {
         *until = (*until).max(until_us);
     }
 
+    /// Messages that the link already holds back keep their delay.
+    pub(super) fn unclog(&mut self, from: Party, to: Party) {
+        self.clogged_until_us[from * self.parties + to] = 0;
+    }
+
     pub(super) fn heal(&mut self) {
         self.cuts.fill(0);
         self.clogged_until_us.fill(0);

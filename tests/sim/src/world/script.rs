@@ -86,10 +86,16 @@ impl Simulation {
         self.write_at(nodes, [key], None);
     }
 
+    /// Deletes on one node what a read of another has shown.
+    pub(super) fn delete_as_read_at(&mut self, node: usize, read_at: usize, key: usize) {
+        self.mint((node, read_at), key, None);
+        self.pass(WRITE_MS);
+    }
+
     fn write_at(&mut self, nodes: &[usize], keys: impl IntoIterator<Item = usize>, bytes: Option<usize>) {
         let (first, others) = nodes.split_first().expect("a write has a coordinator");
         let keys: Vec<usize> = keys.into_iter().collect();
-        keys.iter().for_each(|key| self.mint(*first, *key, bytes));
+        keys.iter().for_each(|key| self.mint((*first, *first), *key, bytes));
         self.pass(WRITE_MS);
         for node in others {
             for key in &keys {
@@ -105,7 +111,7 @@ impl Simulation {
         self.pass(WRITE_MS);
     }
 
-    fn mint(&mut self, node: usize, key: usize, bytes: Option<usize>) {
+    fn mint(&mut self, (node, read_at): (usize, usize), key: usize, bytes: Option<usize>) {
         let (address, view) = self.address_and_view(node, key);
         let op_id = self.op_id(0);
         let mut value = format!("{key}-{}", op_id.sequence).into_bytes();
@@ -117,7 +123,7 @@ impl Simulation {
         let (action, content, basis) = match bytes {
             Some(_) => (put, Content::Value { bytes: value, hash }, MintBasis::Local),
             None => {
-                let object = record::decode_of(&address, &self.record(node, &address)).expect("it is intact");
+                let object = record::decode_of(&address, &self.record(read_at, &address)).expect("it is intact");
                 let seen = MintBasis::Context(object.seen());
                 (Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 }, Content::Tombstone, seen)
             }

@@ -8,6 +8,7 @@ mod lock_out;
 mod maintenance;
 mod membership;
 mod refinement;
+mod retried_updates;
 mod runs;
 
 #[path = "../../../support/src/harness.rs"]

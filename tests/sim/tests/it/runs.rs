@@ -639,11 +639,6 @@ fn a_retried_update_does_not_deny_an_attempt_whose_version_was_pruned() {
 }
 
 #[test]
-fn a_retried_update_does_not_deny_an_attempt_whose_record_was_reaped() {
-    sound(Plan { operations: 35, ..options().recorded_plan(94_200_455).with_cluster_time() });
-}
-
-#[test]
 fn a_feed_does_not_owe_a_write_that_one_old_and_one_new_owner_have() {
     sound(Options { is_ring: true, ..options() }.recorded_plan(64_040_022));
 }
