@@ -36,6 +36,27 @@ fn a_spare_copy_follows_the_reply_within_a_few_milliseconds() {
 }
 
 #[test]
+fn the_copies_of_lone_writes_are_held_only_while_many_arrive() {
+    let mut desk = TestCoordinator::new(3, 3);
+    let is_held = |desk: &mut TestCoordinator, pause_ms| {
+        desk.pass(pause_ms);
+        desk.effects.clear();
+        let local = desk.put_and_mint(Level::Quorum);
+        let is_held = receivers(desk) == [1];
+        desk.commit(local, minted(&written(1, "v"), true));
+        desk.store_at(1);
+        desk.coordinator.release_spare_copies(&mut desk.effects);
+        desk.store_at(2);
+        is_held
+    };
+    assert!((0..600).all(|_| !is_held(&mut desk, 3)), "333 writes a second");
+    assert!(!is_held(&mut desk, 1_000));
+    assert!((1..500).all(|_| !is_held(&mut desk, 1)));
+    assert!((0..2_000).all(|_| is_held(&mut desk, 1)), "1,000 writes a second");
+    assert!(!is_held(&mut desk, 1_000));
+}
+
+#[test]
 fn held_copies_leave_together_when_they_reach_512_or_512_kib() {
     for (value_bytes, puts) in [(1, 512), (100 << 10, 6), (512 << 10, 1)] {
         let (mut desk, version) = (pipelined(3), minted(&written(1, &"v".repeat(value_bytes)), true));

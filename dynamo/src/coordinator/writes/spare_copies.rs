@@ -32,6 +32,10 @@ const LOCAL_READ_MS: u64 = 60_000;
 /// cost those a second round trip.
 const READS_MIN: u32 = 1_000;
 
+/// From this many writes a second, copies are held for all clients: several then share a message, which saves the
+/// coordinator more than the faster of two owners would save a client.
+const WRITES_MIN: u32 = 500;
+
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct SpareCopies {
     /// Whether the client of the next operations has other writes in flight.
@@ -42,14 +46,23 @@ pub(in crate::coordinator) struct SpareCopies {
     paused_until: Tick,
     /// Until when each peer gets its copies at once.
     prompt_until: BTreeMap<NodeIndex, Tick>,
-    /// The start of the current second, and the gets since then that this node has coordinated for another first owner.
-    reads: (Tick, u32),
+    /// The gets that this node coordinates for another first owner.
+    reads: PerSecond,
     wants_prompt_until: Tick,
+    writes: PerSecond,
+    busy_until: Tick,
+}
+
+/// Counts events in windows of one second.
+#[derive(Debug, Default)]
+struct PerSecond {
+    since: Tick,
+    count: u32,
 }
 
 impl Coordinator {
-    /// Must be called before a client's operations begin. A client that waits for each write gains nothing from larger
-    /// batches, and would lose the faster of two owners.
+    /// Must be called before a client's operations begin. Unless the node is busy, a client that waits for each write
+    /// gains nothing from larger batches, and would lose the faster of two owners.
     pub fn set_pipelined(&mut self, is_pipelined: bool) {
         self.shared.spares.is_pipelined = is_pipelined;
     }
@@ -73,12 +86,18 @@ impl Coordinator {
 impl SpareCopies {
     /// Notes a get that this node coordinates although it is not the key's first owner.
     pub(in crate::coordinator) fn note_read(&mut self, now: Tick, is_local: bool) {
-        let (since, count) = self.reads;
-        self.reads = if now.since(since) < 1_000 { (since, count + 1) } else { (now, 1) };
-        if is_local || count >= READS_MIN {
+        if self.reads.add(now) > READS_MIN || is_local {
             let until = now.after(if is_local { LOCAL_READ_MS } else { 2 * PAUSE_MS });
             self.wants_prompt_until = self.wants_prompt_until.max(until);
         }
+    }
+
+    /// Notes a write, and returns whether many are arriving.
+    fn note_write(&mut self, now: Tick) -> bool {
+        if self.writes.add(now) > WRITES_MIN {
+            self.busy_until = now.after(PAUSE_MS);
+        }
+        now < self.busy_until
     }
 
     pub(in crate::coordinator) fn release(&mut self, effects: &mut Vec<Effect>) {
@@ -87,14 +106,25 @@ impl SpareCopies {
     }
 }
 
+impl PerSecond {
+    /// Counts an event, and returns the number in its window.
+    fn add(&mut self, now: Tick) -> u32 {
+        if now.since(self.since) >= 1_000 {
+            *self = Self { since: now, count: 0 };
+        }
+        self.count += 1;
+        self.count
+    }
+}
+
 impl Shared {
     /// The owners whose copies of a write can wait. The others are those that this node's gets ask too.
     pub(in crate::coordinator) fn spare_owners(&mut self, state: &OperationState, need: u8) -> ReplicaSet {
-        let route = &state.route;
+        let (route, is_batched) = (&state.route, self.spares.note_write(self.now) || state.is_pipelined);
         let is_ordinary = route.view.lo == route.view.hi && route.replicas() == route.owners();
         let is_calm = self.now >= self.spares.paused_until && self.distances.farthest_ms() == 0;
         // With W = 1, the second copy is what makes the write survive its coordinator.
-        if !state.is_pipelined || !is_ordinary || !is_calm || need < 2 || state.attempt.witness.is_some() {
+        if !is_batched || !is_ordinary || !is_calm || need < 2 || state.attempt.witness.is_some() {
             return ReplicaSet::NONE;
         }
         if !self.unreachable(route).union(self.silent(route)).is_empty() {
