@@ -322,6 +322,22 @@ impl Merge {
 
     /// To be called when as many lists count as the level needs.
     pub fn finish(mut self) -> Merged {
+        let (lists, with_dead) = (self.lists, self.with_dead);
+        let members = self.members.iter_mut().flat_map(core::mem::take);
+        let unanimous = members.filter(|(_, (_, count))| *count == lists).map(|(member, _)| member).collect();
+        let skipped = self.skipped.take();
+        let (items, last) = self.into_counted();
+        let judge = |(mut item, copies): (Item, usize)| {
+            let is_agreed = item.digest != 0 && copies >= lists;
+            item.result.take_if(|_| !is_agreed);
+            let is_dead = with_dead && is_agreed && item.siblings == 0;
+            (!is_dead).then_some(item)
+        };
+        Merged { items: items.into_iter().filter_map(judge).collect(), unanimous, skipped, last }
+    }
+
+    /// The items, each with the number of lists that have its digest, and [`Merged::last`].
+    pub fn into_counted(mut self) -> (Vec<(Item, usize)>, Option<Bytes>) {
         let order = self.best.order();
         let (mut items, is_cut) = self.best.finish();
         let is_cut = is_cut || self.horizon.is_some();
@@ -333,15 +349,7 @@ impl Merge {
             Some(_) => self.horizon,
             None => items.last().filter(|_| is_cut).map(|(item, _)| item.sort_key.clone()),
         };
-        let judge = |(mut item, copies): (Item, usize)| {
-            let is_agreed = item.digest != 0 && copies >= self.lists;
-            item.result.take_if(|_| !is_agreed);
-            let is_dead = self.with_dead && is_agreed && item.siblings == 0;
-            (!is_dead).then_some(item)
-        };
-        let items = items.into_iter().filter_map(judge).collect();
-        let unanimous = self.members.into_iter().flatten().filter(|(_, (_, lists))| *lists == self.lists);
-        Merged { items, unanimous: unanimous.map(|(member, _)| member).collect(), skipped: self.skipped, last }
+        (items, last)
     }
 }
 

@@ -34,6 +34,7 @@
 //! | Strong (linearizable) keys, by CASPaxos | [`version::register`] |
 //! | Counters, sets and maps (CRDTs) | [`crdt`] |
 //! | Ordered groups of keys, range reads and parallel scans | [`group`], [`range_read`], [`segment`] |
+//! | Secondary indexes | [`index`] |
 //! | Safe retries of writes | [`command`], [`version::guard`] |
 //! | Hedged reads (speculative retry) | [`hedging`] |
 //! | Clocks for TTLs and last writer wins | [`hlc`], [`cluster_time`] |
@@ -85,6 +86,7 @@ pub mod hedging;
 pub mod hint;
 pub mod hlc;
 pub mod ident;
+pub mod index;
 pub mod layout;
 pub mod local_partitions;
 pub mod maintenance;

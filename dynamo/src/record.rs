@@ -39,7 +39,7 @@ mod packed;
 
 pub use decode::{
     bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, is_tombstone, names, newest_clock,
-    origin, outline, summary, summary_of_verified, verify, versions,
+    origin, outline, summary, summary_of_verified, values, verify, versions,
 };
 pub(crate) use decode::{dead_or_pinned_since, decode_verified, read, read_versions};
 pub use encode::encode;

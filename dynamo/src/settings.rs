@@ -24,6 +24,9 @@ use crate::{
 /// The format, as the first byte. New state goes into new entries, never into a new format.
 const FORMAT: u8 = 1;
 
+/// The beginning of the names of the entries that define secondary indexes.
+pub(crate) const INDEX_SETTINGS: &str = "index.";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     version: ClusterVersion,
@@ -96,10 +99,11 @@ impl Settings {
         }
     }
 
-    /// The entries that apply in all regions: those of reaping and locks.
+    /// The entries that apply in all regions: those of reaping, locks and indexes.
     #[must_use]
     pub fn shared(&self) -> Self {
-        let entries = self.entries.iter().filter(|(name, _)| name.starts_with("reap.") || name.starts_with("lock."));
+        let is_shared = |name: &str| ["reap.", "lock.", INDEX_SETTINGS].iter().any(|prefix| name.starts_with(prefix));
+        let entries = self.entries.iter().filter(|(name, _)| is_shared(name));
         Self { entries: entries.map(|(name, entry)| (name.clone(), entry.clone())).collect(), ..Self::default() }
     }
 

@@ -33,6 +33,8 @@ pub enum Feature {
     SharedFirstOwners,
     /// Sketches in a sync's listings: older nodes ignore them.
     Sketches,
+    /// Secondary indexes: older nodes would not maintain them.
+    Indexes,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -93,7 +95,7 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
-            Self::Deadlines | Self::IdempotencyKeys | Self::SharedFirstOwners | Self::Sketches => {
+            Self::Deadlines | Self::IdempotencyKeys | Self::SharedFirstOwners | Self::Sketches | Self::Indexes => {
                 ClusterVersion::CONDITIONS
             }
         }
@@ -161,6 +163,7 @@ impl fmt::Display for Feature {
         formatter.write_str(match self {
             Self::SharedFirstOwners => "shared first owners",
             Self::Sketches => "sketches",
+            Self::Indexes => "secondary indexes",
             Self::Deadlines => "absolute deadlines",
             Self::IdempotencyKeys => "idempotency keys",
         })

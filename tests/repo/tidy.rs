@@ -8,7 +8,22 @@ use quorate_tests::repository;
 /// The allowed dependencies of the crates that the simulator runs or that applications compile, apart from development
 /// dependencies. Any other is rejected, so that adding one is a deliberate decision made in this table.
 const MAY_DEPEND: &[(&str, &[&str])] = &[
-    ("dynamo", &["blake3", "branches", "bytes", "hashbrown", "md5", "rustc-hash", "slab", "thiserror", "xxhash-rust"]),
+    (
+        "dynamo",
+        &[
+            "blake3",
+            "branches",
+            "bytes",
+            "hashbrown",
+            "md5",
+            "rustc-hash",
+            "serde",
+            "serde_json",
+            "slab",
+            "thiserror",
+            "xxhash-rust",
+        ],
+    ),
     (
         "sdk-rust",
         &[

@@ -100,6 +100,13 @@ pub fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
     Ok(Summary { bucket: parts.bucket, key: parts.key, live, value_bytes, expires, digest, is_plain })
 }
 
+/// The values of a verified record with their expiries, including hidden and expired ones.
+pub fn values(bytes: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
+    let (count, mut rest) = Parts::of(bytes).map_or((0, &[][..]), |parts| (parts.version_count, parts.versions));
+    let versions = (0..count).map_while(move |_| take_version(&mut rest));
+    versions.filter_map(|version| Some((version.value?.0, version.expires)))
+}
+
 /// The digest in a record's header, and whether the record has no live version. Neither verifies the record nor reads
 /// its values, so it suits bulk scans of records whose sum of digests is known. `None` if the header's counts exceed
 /// the record's length.

@@ -10,6 +10,7 @@ use crate::{
     coordinator::{Coordinator, start},
     group::{Detail, Item},
     ident::StoreKey,
+    index::Definition,
     layout::{ConflictRule, View},
     operation::{Address, Receipt, Reply},
     record,
@@ -60,5 +61,20 @@ impl ItemDescriber {
             let outcome = get::show(&object, self.rule, self.now, detail == Detail::Versions, context);
             item.result = Some(Box::new(Reply { outcome, receipt: Receipt::default() }));
         }
+    }
+
+    /// The same for an entry of a secondary index. Only the visible values that yield the entry count as its siblings.
+    pub fn describe_entry(
+        &self,
+        item: &mut Item,
+        (index, store_key): (&Definition, &StoreKey),
+        record: &Bytes,
+        detail: Detail,
+    ) {
+        let Some(object) = record::versions(record).filter(|_| !self.is_strong) else { return };
+        let values = object.present(self.rule, self.now).filter_map(|version| version.content.bytes());
+        let matches = values.filter(|value| index.yields(value, &item.sort_key) == Ok(true)).count();
+        self.describe(item, store_key, record, if matches > 0 { detail } else { Detail::Digest });
+        item.siblings = u16::try_from(matches).unwrap_or(u16::MAX);
     }
 }
