@@ -74,6 +74,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Lists the quotas, eviction and compression of buckets, or changes those of one (schema/src/bucket_options.rs).
   diagnose @32 (request :JsonRequest) -> (reply :JsonReply);
   # Reports this node's busiest groups, slow requests, client rates or disk use (schema/reports/src/diagnosis.rs).
+  indexes @33 (request :JsonRequest) -> (reply :JsonReply);
+  # Lists, adds or drops secondary indexes (schema/src/indexes.rs).
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

@@ -35,6 +35,9 @@ interface Kv @0xd0a5736ef8b1942c {
   # replies of several owners ("Listing a group").
   feed @9 (request :FeedRequest) -> (reply :FeedReply);
   # The keys that have changed on this node, from its durable log.
+  query @10 (request :QueryRequest) -> (reply :QueryReply);
+  # The entries that this node has in a range of a secondary index. It needs cluster version 5. docs/design/indexes.md
+  # says how a client merges the replies of several nodes.
 }
 
 struct Get @0xb8e2f90d6a13c574 {
@@ -534,6 +537,31 @@ struct ListReply @0xe59b27d4f0c6a831 {
   # Of the skipped items' sort keys and versions.
   lastSkipped @12 :Data;
   # The sort key after which the range continues; empty at its end.
+}
+
+struct QueryRequest @0xc47e19b5a03d86f2 {
+  header @0 :Common.RequestHeader;
+  # The node must have the layout of its epoch.
+  index @1 :Text;
+  fields @2 :UInt8;
+  # How many leading fields the range fixes or bounds.
+  range @3 :ListRequest;
+  # Its sort keys are entries (dynamo/src/index/entry.rs). The group is empty, except for a group index. The header,
+  # `byScore`, `skip` and `withDead` are ignored.
+}
+
+struct QueryReply @0xf29a6c3e8d51b704 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
+  definition @2 :Data;
+  # The index that has this name on the node.
+  list @3 :ListReply;
+  # Null while the node is building the index. An item's `siblings` counts the visible values that yield the entry. Only
+  # a key's first owner returns its result.
+  covered @4 :List(UInt32);
+  # The partitions that the node owns and has received completely, in order. It lists no others.
+  rejects @5 :List(Data);
+  # The first entries of values that can't be indexed, in any range.
 }
 
 # ---- watching

@@ -71,7 +71,7 @@ pub enum ChangeMode {
     Apply,
     /// Also records `reject` for a bucket that does not evict here, to override an `evict` that has yet to arrive.
     Override,
-    /// Changes no option, but records that the bucket is being dropped, for restores.
+    /// Changes no option, but drops the bucket's indexes, and records that it is being dropped, for restores.
     RecordDrop,
 }
 

@@ -22,6 +22,7 @@ mod mapping;
 mod moves;
 mod operation;
 mod peer;
+mod query;
 mod reap;
 mod records;
 mod reply;
@@ -69,6 +70,7 @@ pub use operation::{
 pub use peer::{
     decode_peer_operations, decode_peer_results, encode_peer_operations, encode_peer_results, peer_operation_bytes,
 };
+pub use query::{decode_index_answer, decode_index_query, encode_index_answer, encode_index_query};
 pub use records::{
     ExportPage, ExportRequest, ExportedRecord, ImportRequest, RECORDS_MAX, RecordId, decode_store_keys,
     encode_store_keys,

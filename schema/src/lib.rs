@@ -20,6 +20,7 @@ generated!(peer_capnp);
 pub mod bucket_options;
 pub mod bucket_report;
 pub mod convert;
+pub mod indexes;
 pub mod units;
 
 use capnp::traits::HasTypeId;

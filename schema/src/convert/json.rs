@@ -24,6 +24,7 @@ pub enum JsonMethod {
     Regions,
     BucketOptions,
     Diagnose,
+    Indexes,
 }
 
 pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {

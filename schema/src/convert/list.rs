@@ -35,12 +35,19 @@ pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Quer
 }
 
 pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, Failure> {
+    let query = decode_range(wire, SORT_KEY_BYTES_MAX)?;
+    query.check()?;
+    Ok(query)
+}
+
+/// Does not check the names.
+pub(super) fn decode_range(wire: wire::list_request::Reader<'_>, key_bytes_max: usize) -> Result<Query, Failure> {
     let bucket = strict_text("bucket", wire.get_bucket())?;
     let query = Query {
         bucket: if bucket.is_empty() { BUCKET_DEFAULT.to_owned() } else { bucket },
         group: bounded_data("group", wire.get_group(), KEY_BYTES_MAX)?,
-        start: bounded_data("start", wire.get_start(), SORT_KEY_BYTES_MAX)?,
-        end: bounded_data("end", wire.get_end(), SORT_KEY_BYTES_MAX)?,
+        start: bounded_data("start", wire.get_start(), key_bytes_max)?,
+        end: bounded_data("end", wire.get_end(), key_bytes_max)?,
         reverse: wire.get_reverse(),
         by_score: wire.get_by_score(),
         skip: wire.get_skip() as usize,
@@ -57,16 +64,18 @@ pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, 
         },
     };
     check_limit("skip", SKIP_MAX, query.skip, "items")?;
-    query.check()?;
     Ok(query)
 }
 
 /// Writes a list, or the error if there is none; the header is written separately.
-pub fn encode_owner_list(mut wire: wire::list_reply::Builder<'_>, list: &Result<OwnerList, Failure>) {
-    let list = match list {
-        Ok(list) => list,
-        Err(failure) => return encode_failure(wire.init_error(), failure),
-    };
+pub fn encode_owner_list(wire: wire::list_reply::Builder<'_>, list: &Result<OwnerList, Failure>) {
+    match list {
+        Ok(list) => encode_items(wire, list),
+        Err(failure) => encode_failure(wire.init_error(), failure),
+    }
+}
+
+pub(super) fn encode_items(mut wire: wire::list_reply::Builder<'_>, list: &OwnerList) {
     wire.set_is_cut(list.is_cut);
     wire.set_unreadable(list.unreadable);
     if let Some(Standing { members, ahead }) = list.standing {
@@ -94,6 +103,10 @@ pub fn encode_owner_list(mut wire: wire::list_reply::Builder<'_>, list: &Result<
 }
 
 pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList, Failure> {
+    decode_items(wire, SORT_KEY_BYTES_MAX)
+}
+
+pub(super) fn decode_items(wire: wire::list_reply::Reader<'_>, key_bytes_max: usize) -> Result<OwnerList, Failure> {
     decode_optional_failure(wire.has_error(), wire.get_error())?;
     let items = wire.get_items().map_err(|error| malformed("items", error))?;
     check_limit("items", PAGE_ITEMS_MAX, items.len() as usize, "items")?;
@@ -103,11 +116,11 @@ pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList
     let results = wire.get_results().map_err(|error| malformed("results", error))?;
     check_limit("results", items.len() as usize, results.len() as usize, "results")?;
     let mut results = decode_replies(results, results.len() as usize)?.into_iter();
-    let mut sort_keys = BatchBuffer::new(PAGE_ITEMS_MAX * SORT_KEY_BYTES_MAX, items.len() as usize);
+    let mut sort_keys = BatchBuffer::new(PAGE_ITEMS_MAX * key_bytes_max, items.len() as usize);
     let mut spans = Vec::with_capacity(items.len() as usize);
     for item in items.iter() {
         let sort_key = item.get_sort_key().map_err(|error| malformed("items.sortKey", error))?;
-        check_limit("items.sortKey", SORT_KEY_BYTES_MAX, sort_key.len(), "bytes")?;
+        check_limit("items.sortKey", key_bytes_max, sort_key.len(), "bytes")?;
         spans.push(sort_keys.add(sort_key).expect("there is room for the longest keys"));
     }
     let sort_keys = sort_keys.finish();

@@ -12,6 +12,7 @@ mod encoded_layouts;
 pub mod fetching;
 pub mod founding;
 mod gauges;
+mod indexes;
 mod known_peers;
 mod layout_fetch_queue;
 mod peer_addresses;
@@ -90,6 +91,7 @@ pub struct Membership {
     acceptor: LocalAcceptor,
     /// The cluster version and settings, and what the members run.
     versions: Versions,
+    indexes: indexes::KnownIndexes,
     pub regions: regions::KnownRegions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
@@ -128,6 +130,7 @@ impl Membership {
             state,
             acceptor: LocalAcceptor::default(),
             versions: Versions::recall(&store)?,
+            indexes: indexes::KnownIndexes::of(&cluster_state::load_table(&store)?, &store),
             regions: regions::KnownRegions::of(&cluster_state::load_table(&store)?),
             moving_partitions: AtomicU32::new(0),
             is_address_current: AtomicBool::new(false),

@@ -15,6 +15,7 @@ mod rankings;
 mod sampling;
 pub(crate) mod scan;
 mod scrub;
+pub(crate) mod secondary;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod store;

@@ -68,6 +68,7 @@ pub use api::{
     disk_usage::DiskUsage,
     listing::GroupWalk,
     scan::{ScanChunk, ScanError, VisitedChunk},
+    secondary::{EntryWalk, IndexIncomplete},
     snapshot::Snapshot,
     status::{ShardStatus, StoreStatus},
     store::Store,

@@ -174,6 +174,7 @@ impl ClusterState for Membership {
                 RaiseStep::StoreSettings => {
                     if transaction.commit(self).map_err(|error| self.unsaved_version(&error))? {
                         self.regions.publish(settings);
+                        self.indexes.publish(settings, &self.store);
                         // Audits read the settings under this transaction's lock, so requests follow them first.
                         self.versions.publish_custody(settings);
                         self.versions.is_restoring.store(restoring(settings).is_some(), Ordering::Release);

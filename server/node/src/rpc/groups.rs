@@ -26,10 +26,10 @@ use crate::{maintenance::prefetch, process::clock::wall_ms, range_reads::FOR_CLI
 
 /// Maximum record bytes per list for which values are returned inline. The client fetches the remaining values
 /// separately; at that size, an extra round trip matters little.
-const VALUES_BYTES_MAX: usize = 256 << 10;
+pub(super) const VALUES_BYTES_MAX: usize = 256 << 10;
 
 /// Number of record bytes to read before yielding.
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 /// Number of records to skip before yielding, unless they reach [`CHUNK_BYTES`] first.
 const CHUNK_RECORDS: usize = 256;
@@ -150,7 +150,7 @@ fn is_settled(driver: &Driver, any: &StoreKey) -> bool {
     own_view(driver, any) == Some(ring.layout().settled_view(ring.layout().partition(&any.id())))
 }
 
-fn own_view(driver: &Driver, any: &StoreKey) -> Option<View> {
+pub(super) fn own_view(driver: &Driver, any: &StoreKey) -> Option<View> {
     let bits = driver.ring_snapshot().layout().partition_bits;
     driver.node.store.partition_state(bits, any.id().prefix(bits)).map(|status| status.view)
 }
@@ -193,7 +193,7 @@ async fn by_score(
 }
 
 /// Brings the records of the next chunk into memory. Returns whether the store was cold.
-async fn prefetch_items(driver: &Driver, keys: impl Iterator<Item = StoreKey>) -> Result<bool, Failure> {
+pub(super) async fn prefetch_items(driver: &Driver, keys: impl Iterator<Item = StoreKey>) -> Result<bool, Failure> {
     // A warm store does not ask for the keys.
     let mut is_cold = false;
     prefetch(&driver.node.store, keys.inspect(|_| is_cold = true)).await?;
@@ -237,16 +237,16 @@ fn describe(
     Ok(*done == list.items.len())
 }
 
-fn report_damage(driver: &Driver, key: StoreKey) {
+pub(super) fn report_damage(driver: &Driver, key: StoreKey) {
     driver.counters.corrupt_records.one();
     driver.node.maintenance.corrupt(key);
 }
 
-fn check_deadline(driver: &Driver, deadline: Tick) -> Result<(), Failure> {
-    let message = "the request timed out while the group was being read or indexed; try again, or increase the timeout";
+pub(super) fn check_deadline(driver: &Driver, deadline: Tick) -> Result<(), Failure> {
+    let message = "the request timed out while the group or index was being read; try again, or increase the timeout";
     if driver.now() < deadline { Ok(()) } else { Err(Failure::new(ErrorCode::Unavailable, message)) }
 }
 
-fn now() -> u64 {
+pub(super) fn now() -> u64 {
     hlc::clock_of(wall_ms())
 }

@@ -8,21 +8,22 @@ use dynamo::{
     command::Command,
     feed::log::{ALL_BUCKETS, Page, Request},
     group::{Detail, OwnerList, Query},
+    index::query::{self, Answer},
     operation::{Action, Address, ErrorCode, Failure, Operation, Reply},
 };
 use schema::{
     common_capnp::request_header,
     convert::{
         ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanPage, StoredChange, TraceContext,
-        decode_delete, decode_feed_request, decode_get, decode_list_query, decode_operations, decode_put, decode_scan,
-        encode_changes_page, encode_delta, encode_failure, encode_feed_page, encode_owner_list, encode_replies,
-        encode_reply, encode_ring, encode_scan_page, refusal,
+        decode_delete, decode_feed_request, decode_get, decode_index_query, decode_list_query, decode_operations,
+        decode_put, decode_scan, encode_changes_page, encode_delta, encode_failure, encode_feed_page,
+        encode_index_answer, encode_owner_list, encode_replies, encode_reply, encode_ring, encode_scan_page, refusal,
     },
     kv_capnp::{kv, status_reply},
 };
 use wire::ConnectionHandle;
 
-use super::{Arrival, changes, feed, list_length, listing, rules};
+use super::{Arrival, changes, feed, indexes, list_length, listing, rules};
 use crate::worker::{AdmissionLimit, CallOptions, Intake, Kind, NodeParts, RangeRead, StartedOperations, Target};
 
 /// Cap'n Proto counts sizes in words.
@@ -169,6 +170,38 @@ impl Kv {
         let places = list.items.iter_mut().map(|item| &mut item.result).take_while(|result| result.is_some());
         self.admit_results(places.collect(), addresses, query.detail != Detail::Values).await;
         Ok(list)
+    }
+
+    async fn index_answer(
+        &self,
+        arrival: &Arrival<'_>,
+        header: &RequestHeader,
+        query: &query::Query,
+    ) -> Result<Answer, Failure> {
+        let target = match &query.range {
+            Query { bucket, group, .. } if group.is_empty() => Target::Keys { bucket: Some(bucket), prefix: &[] },
+            Query { bucket, group, .. } => Target::Group { bucket, group },
+        };
+        let mut read = RangeRead::new(Kind::List, target, arrival.at);
+        read.is_comparison = indexes::is_comparison(arrival.driver, query);
+        let serve = async {
+            let admitted = self.intake.quota.admit(1)?.for_client();
+            Ok((indexes::answer(arrival.driver, header, query).await?, admitted))
+        };
+        let count = |(answer, _): &(Answer, _)| answer.listing.as_ref().map_or(0, |listing| listing.list.items.len());
+        let (mut answer, _admitted) = self.intake.read_range(&read, serve, count).await?;
+        let items = answer.listing.as_mut().map_or(&mut [][..], |listing| &mut listing.list.items);
+        let with_results = items.iter_mut().filter(|item| item.result.is_some());
+        let (addresses, places): (Vec<_>, Vec<_>) = with_results
+            .filter_map(|item| Some((answer.definition.address(&item.sort_key)?, &mut item.result)))
+            .unzip();
+        self.admit_results(places, addresses, false).await;
+        // A reply has results for its first items, and the client reads those whose result is an error.
+        let last = items.iter().rposition(|item| item.result.is_some()).unwrap_or(0);
+        for item in &mut items[..last] {
+            item.result.get_or_insert_with(|| Box::new(refusal(Failure::new(ErrorCode::Unavailable, ""))));
+        }
+        Ok(answer)
     }
 
     /// Limits count the results that a page includes as gets. If one refuses them, they are removed. The client then sends
@@ -326,6 +359,21 @@ impl kv::Server for Kv {
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
         encode_owner_list(reply, &list);
+        Ok(())
+    }
+
+    async fn query(self: Rc<Self>, params: kv::QueryParams, mut wire: kv::QueryResults) -> Result<(), Error> {
+        let arrival = Arrival::settled(&self.intake.driver).await;
+        let request = params.get()?.get_request()?;
+        let (header, query) = (RequestHeader::decode(request.get_header()), decode_index_query(request));
+        drop(params);
+        let answer = match self.accepted(arrival.lifecycle().check_welcome().and_then(|()| Ok((header?, query?)))) {
+            Ok((header, query)) => self.index_answer(&arrival, &header, &query).await,
+            Err(failure) => Err(failure),
+        };
+        let mut reply = wire.get().init_reply();
+        arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
+        encode_index_answer(reply, &answer);
         Ok(())
     }
 

@@ -50,6 +50,7 @@ pub(super) const KV: Rules = &[
     ("changes", Rule::Buckets),
     ("list", Rule::Buckets),
     ("feed", Rule::Buckets),
+    ("query", Rule::Buckets),
 ];
 
 pub const ADMIN: Rules = &[
@@ -86,6 +87,7 @@ pub const ADMIN: Rules = &[
     ("regions", Rule::Operator),
     ("bucketOptions", Rule::User),
     ("diagnose", Rule::Operator),
+    ("indexes", Rule::User),
 ];
 
 /// The gate in front of an interface.

@@ -63,7 +63,7 @@ enum Source {
 }
 
 #[derive(Debug, Default)]
-struct IndexWalk {
+pub(super) struct IndexWalk {
     /// The key at which the next chunk begins; empty at first.
     from: Vec<u8>,
     /// The last sort key that the index had truncated. Entries with the same truncated key are unordered, so all of
@@ -72,6 +72,15 @@ struct IndexWalk {
     /// The first and the last entry that can be pruned, and their number.
     expired: ([Vec<u8>; 2], usize),
     deleted: usize,
+}
+
+/// The entries that an [`IndexWalk`] reads.
+pub(super) struct Entries<'e> {
+    pub(super) shard: &'e Shard,
+    pub(super) scope: &'e Scope,
+    /// What precedes the sort keys.
+    pub(super) prefix: &'e [u8],
+    pub(super) is_wanted: &'e dyn Fn(&StoreKey) -> bool,
 }
 
 impl GroupWalk {
@@ -89,8 +98,11 @@ impl GroupWalk {
         let after = match &mut self.source {
             Source::Records { after } => *after,
             Source::Index(walk) => {
-                let read = |view: &View<'_, _>| walk.step(shard, view, &mut self.selection, &mut self.visited, now);
-                if let Some(is_done) = shard.read_index(&Scope::Group(bits), now, read) {
+                let (scope, query) = (Scope::Group(bits), self.selection.query());
+                let prefix = scope.group_prefix(&query.any_address().bucket, &query.group);
+                let range = Entries { shard, scope: &scope, prefix: &prefix, is_wanted: &|_| true };
+                let read = |view: &View<'_, _>| walk.step(&range, view, &mut self.selection, &mut self.visited, now);
+                if let Some(is_done) = shard.read_index(&scope, now, read) {
                     return Ok(is_done);
                 }
                 None
@@ -116,19 +128,17 @@ impl GroupWalk {
 
 impl IndexWalk {
     /// Returns whether the list is complete; `None` if an entry is damaged.
-    fn step(
+    pub(super) fn step(
         &mut self,
-        shard: &Shard,
+        &Entries { shard, scope, prefix, is_wanted }: &Entries<'_>,
         view: &View<'_, Tables>,
         selection: &mut Selection,
         visited: &mut usize,
         now: u64,
     ) -> Result<Option<bool>, ReadError> {
         let query = selection.query();
-        let (any, is_forward) = (query.any_address(), !query.reverse);
-        let scope = Scope::Group(any.store_key.id().prefix(GROUP_BITS));
-        let prefix = scope.group_prefix(&any.bucket, &query.group);
-        let bound = |key: &[u8]| [&prefix, key.get(..CUT_BYTES).unwrap_or(key)].concat();
+        let is_forward = !query.reverse;
+        let bound = |key: &[u8]| [prefix, key.get(..CUT_BYTES).unwrap_or(key)].concat();
         let (low, mut high) = (bound(&query.start), bound(&query.end));
         if !(1..CUT_BYTES).contains(&query.end.len()) {
             high.resize(prefix.len() + CUT_BYTES + size_of::<StoreKey>() + 1, u8::MAX);
@@ -153,7 +163,7 @@ impl IndexWalk {
                     key.clone_into(&mut self.expired.0[self.expired.1.min(1)]);
                     self.expired.1 += 1;
                 }
-                Some(entry) if entry.is_expired(now) => {}
+                Some(entry) if entry.is_expired(now) || !is_wanted(&entry.store_key) => {}
                 Some(entry) if entry.sort_key.is_empty() => {
                     selection.offer_key(&entry.store_key, &key[prefix.len()..], entry.is_plain);
                 }
@@ -176,7 +186,7 @@ impl IndexWalk {
             if !self.from.is_empty() {
                 range[usize::from(is_forward)] = if is_forward { high } else { low };
             }
-            shard.request(Job::prune(scope, range, until));
+            shard.request(Job::prune(scope.clone(), range, until));
         }
         if self.deleted > SKIPPED_MAX {
             shard.note_skipped(std::mem::take(&mut self.deleted));
@@ -289,7 +299,7 @@ impl Shard {
     }
 
     /// `None` unless the index is complete before and after `read`, which returns `None` if it meets damage.
-    fn read_index<T>(
+    pub(super) fn read_index<T>(
         &self,
         scope: &Scope,
         now: u64,

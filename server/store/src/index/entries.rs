@@ -1,26 +1,31 @@
 //! The on-disk format of a shard's local indexes. An index covers one *scope*: a large group, a small bucket
-//! (`docs/design/groups.md`), or a cache bucket that is mostly tombstones (`docs/design/caches.md`). Indexes are
-//! derived from the records, so they are stored in the `trees` table, which is discarded when a damaged shard is
-//! salvaged. Their keys sort after the Merkle tree nodes:
+//! (`docs/design/groups.md`), a cache bucket that is mostly tombstones (`docs/design/caches.md`), or the values of a
+//! secondary index (`docs/design/indexes.md`). Indexes are derived from the records, so they are stored in the `trees`
+//! table, which is discarded when a damaged shard is salvaged. Their keys sort after the Merkle tree nodes:
 //!
 //! | kind | key | value, followed by a checksum of both |
 //! |---|---|---|
-//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64 |
+//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64, the definition of a secondary index |
 //! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut, or else `0x01` if the value is marked as plain |
 //! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
 //! | entry of a cache | scope (`0x83`, name, `0x00`), store key | store key, 0 u64 |
+//! | entry of a secondary index | scope (`0x84`, hash of the definition u64), [entry](dynamo::index::entry) | store key, expiry u64, the whole entry if it was cut |
 //!
 //! The *marker* records that a scope has an index. While it exists, the writer keeps the scope's entries up to date.
 //! Readers use them only if the marker is flagged as complete.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dynamo::{
+    codec::Codec,
     ident::{StoreKey, is_items_name, split_item},
+    index::{Catalog, Definition},
     layout::bucket_of,
     record::{self, Summary},
     version::EXPIRES_EMPTIED,
 };
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::lmdb::schema::INDEXES;
 
@@ -28,12 +33,16 @@ pub(crate) const MARKER: u8 = 0x80;
 const GROUP: u8 = 0x81;
 const BUCKET: u8 = 0x82;
 const CACHE: u8 = 0x83;
+pub(crate) const VALUES: u8 = 0x84;
+
+/// The size of a marker's flags and time.
+const MARKER_BYTES: usize = 9;
 
 /// Ends the entry of an item with a [plain](Summary::is_plain) value, which is counted without reading its record.
 const PLAIN: &[u8] = &[1];
 
 /// LMDB limits keys to 511 bytes. A sort key of this length or more is truncated ("cut"), and followed by its store
-/// key.
+/// key. An entry of a secondary index is followed by its hash instead, because a record can have several.
 pub(crate) const CUT_BYTES: usize = 440;
 
 /// Minimum number of records for a group (keys stored together, like a Cassandra partition) to get an index. Smaller
@@ -49,6 +58,8 @@ pub(crate) enum Scope {
     /// The records of a bucket that are not tombstones. Release 0.3.0 does not keep it current, and it omits damaged
     /// records, so only eviction may read it.
     Cache(Bytes),
+    /// A secondary index. Its marker has the definition, so that every program that writes to the shard maintains it.
+    Values(Arc<Definition>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,10 +101,10 @@ impl RecordChange {
     }
 
     /// Whether an index or a ranking may depend on it. Overwrites of plain keys concern neither, unless they
-    /// delete the key or bring it back.
-    pub(crate) fn matters(before: Option<&Bytes>, after: Option<&Bytes>) -> bool {
+    /// delete the key or bring it back, or its bucket has a secondary index.
+    pub(crate) fn matters(before: Option<&Bytes>, after: Option<&Bytes>, secondary: &Catalog) -> bool {
         before.zip(after).is_none_or(|(before, after)| {
-            record::bucket(after).is_some_and(is_items_name)
+            record::bucket(after).is_some_and(|name| is_items_name(name) || !secondary.of_bucket(name).is_empty())
                 || record::is_tombstone(before) != record::is_tombstone(after)
         })
     }
@@ -106,6 +117,7 @@ impl Scope {
             Self::Group(bits) => [&[GROUP][..], &bits.to_be_bytes()].concat(),
             Self::Bucket(name) => [&[BUCKET][..], name, &[0]].concat(),
             Self::Cache(name) => [&[CACHE][..], name, &[0]].concat(),
+            Self::Values(definition) => [&[VALUES][..], &definition.hash().to_be_bytes()].concat(),
         }
     }
 
@@ -113,8 +125,12 @@ impl Scope {
         [vec![MARKER], self.prefix()].concat()
     }
 
-    pub(crate) fn of_marker(key: &[u8]) -> Option<Self> {
+    pub(crate) fn of_marker(key: &[u8], value: &[u8]) -> Option<Self> {
         match key {
+            [MARKER, VALUES, ..] if is_sound(key, value) => {
+                let definition = value.split_last_chunk::<8>()?.0.get(MARKER_BYTES..)?;
+                Some(Self::Values(Arc::new(Definition::decode(definition).ok()?)))
+            }
             [MARKER, GROUP, bits @ ..] => Some(Self::Group(u32::from_be_bytes(bits.try_into().ok()?))),
             [MARKER, BUCKET, name @ .., 0] => Some(Self::Bucket(Bytes::copy_from_slice(name))),
             [MARKER, CACHE, name @ .., 0] => Some(Self::Cache(Bytes::copy_from_slice(name))),
@@ -127,7 +143,36 @@ impl Scope {
         [&self.prefix()[..], &xxh3_64_with_seed(group, xxh3_64(bucket)).to_be_bytes()].concat()
     }
 
-    /// The key of a record's entry, and its value if it needs one. `None` for a record of another scope.
+    /// The keys and values of the entries that a verified record needs, if any.
+    pub(crate) fn entries(
+        &self,
+        store_key: &StoreKey,
+        (record, summary): (&[u8], &Summary<'_>),
+        marker: Marker,
+    ) -> Vec<(Vec<u8>, Bytes)> {
+        let Self::Values(definition) = self else {
+            return self
+                .entry(store_key, summary, marker)
+                .and_then(|(key, value)| Some((key, value?)))
+                .into_iter()
+                .collect();
+        };
+        let mut entries = definition.entries_of_record(record);
+        entries.retain(|_, expires| !(1..=marker.pruned_until).contains(expires));
+        let prefix = if entries.is_empty() { Vec::new() } else { self.prefix() };
+        let store = |(entry, expires): (Vec<u8>, u64)| {
+            let (key, end) = match entry.get(..CUT_BYTES) {
+                Some(cut) => ([&prefix, cut, &xxh3_128(&entry).to_be_bytes()].concat(), &entry[..]),
+                None => ([&prefix[..], &entry].concat(), &[][..]),
+            };
+            let value = seal(&key, &[&store_key.0, &expires.to_le_bytes(), end]);
+            (key, value)
+        };
+        entries.into_iter().map(store).collect()
+    }
+
+    /// The key of a record's only entry, and its value if it needs one. `None` for a record of another scope. Not for a
+    /// secondary index.
     pub(crate) fn entry(
         &self,
         store_key: &StoreKey,
@@ -162,9 +207,10 @@ impl Scope {
 }
 
 impl Marker {
-    pub(crate) fn encode(self, key: &[u8]) -> Bytes {
+    pub(crate) fn encode(self, scope: &Scope) -> Bytes {
         let flags = u8::from(self.is_complete) | u8::from(self.marks_plain) << 1;
-        seal(key, &[&[flags], &self.pruned_until.to_le_bytes()])
+        let definition = if let Scope::Values(definition) = scope { definition.encode() } else { Vec::new() };
+        seal(&scope.marker_key(), &[&[flags], &self.pruned_until.to_le_bytes(), &definition])
     }
 
     /// A damaged marker is as good as none.

@@ -4,10 +4,14 @@
 use std::{
     collections::VecDeque,
     ops::ControlFlow,
-    sync::atomic::{AtomicBool, AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::{Duration, Instant},
 };
 
+use dynamo::index::Catalog;
 use parking_lot::Mutex;
 
 use super::{
@@ -35,6 +39,10 @@ pub(crate) struct Indexes {
     /// Number of deleted entries that listings have skipped because no checkpoint has removed them yet.
     pub(crate) skipped: AtomicU64,
     pub(crate) gaps: Gaps,
+    /// The secondary indexes that the cluster has; `None` until the node has said so.
+    pub(crate) wanted: Mutex<Option<Arc<Catalog>>>,
+    /// The secondary indexes that may have a marker. Only the writer changes this, between commits.
+    pub(crate) maintained: Mutex<Arc<Catalog>>,
     pub(crate) is_damaged: AtomicBool,
     /// How long the scrub may still run before it pauses.
     pub(crate) scrub_budget_us: AtomicU64,

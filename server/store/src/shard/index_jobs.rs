@@ -4,17 +4,17 @@
 
 use std::{
     ops::ControlFlow,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
-use dynamo::{ident::StoreKey, record};
+use dynamo::{ident::StoreKey, index::Definition, record};
 
 use super::{bucket_sizes::bucket_metadata_name, state::Shard};
 use crate::{
     format::changeset::Changeset,
     index::{
-        entries::{Entry, INDEXED_RECORDS_MIN, Marker, Scope, is_sound},
+        entries::{Entry, INDEXED_RECORDS_MIN, MARKER, Marker, Scope, VALUES, is_sound},
         jobs::{Job, Phase, Purpose, walk_briefly},
     },
     lmdb::{
@@ -81,6 +81,27 @@ impl Shard {
     pub(crate) fn find_indexes(&self) {
         let is_empty = self.tables.view().is_ok_and(|view| matches!(view.first_from(TREES, &[INDEXES]), Ok(None)));
         self.indexes.exists.store(!is_empty, Ordering::Relaxed);
+        let found = self.tables.view().map_err(ReadError::from).and_then(|view| {
+            view.walk(TREES, &[MARKER, VALUES], &mut |key, value| {
+                if let Some(Scope::Values(definition)) = Scope::of_marker(key, value) {
+                    self.maintain(&definition, true);
+                }
+                if key.starts_with(&[MARKER, VALUES]) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+        });
+        // Writes would leave an index behind that was not found.
+        if let Err(error) = found {
+            self.damaged(error.to_string());
+        }
+    }
+
+    /// Sets whether commits look for the marker of a secondary index.
+    fn maintain(&self, definition: &Arc<Definition>, is_maintained: bool) {
+        let mut maintained = self.indexes.maintained.lock();
+        if maintained.contains(definition) != is_maintained {
+            let others = maintained.iter().filter(|other| *other != definition);
+            *maintained = Arc::new(others.chain(is_maintained.then_some(definition)).cloned().collect());
+        }
     }
 
     /// Makes a step of the next job, and returns whether there was one. `commit` returns whether it succeeded.
@@ -135,6 +156,12 @@ impl Step<'_> {
         }
         let key = job.scope.marker_key();
         let before = self.view.get(TREES, &key)?.and_then(|value| Marker::decode(&key, &value));
+        // A secondary index may be dropped while it is being built.
+        if matches!((&job.scope, &job.phase), (Scope::Values(_), Phase::RemoveStale | Phase::AddMissing))
+            && !self.is_worthwhile(&job.scope, true)?
+        {
+            job.phase = Phase::Start;
+        }
         let after = match (job.phase.clone(), before) {
             (Phase::Start, _) => self.start(job, before)?,
             (Phase::RemoveAll, _) => {
@@ -159,9 +186,9 @@ impl Step<'_> {
                 self.remove(job, Phase::AddMissing, |view, key, Entry { store_key, .. }| {
                     let Some(record) = view.get(RECORDS, &store_key.0)? else { return Ok(true) };
                     let Ok(summary) = record::summary(store_key, &record) else { return Ok(false) };
-                    let Some((own, value)) = scope.entry(store_key, &summary, marker) else { return Ok(true) };
-                    bytes += record.len() as u64;
-                    Ok(own != key || value.is_none())
+                    let is_needed = scope.entries(store_key, (&record, &summary), marker).iter().any(|it| it.0 == key);
+                    bytes += if is_needed { record.len() as u64 } else { 0 };
+                    Ok(!is_needed)
                 })?;
                 job.bytes = bytes;
                 // If the entries account for all of a bucket's bytes, the shard need not be searched for more.
@@ -174,9 +201,12 @@ impl Step<'_> {
             }
             (Phase::AddMissing, Some(marker)) => Some(self.add_missing(job, marker)?),
         };
+        if let Scope::Values(definition) = &job.scope {
+            self.shard.maintain(definition, before.or(after).is_some());
+        }
         if after != before {
             self.shard.indexes.exists.store(true, Ordering::Relaxed);
-            self.changes.put(TREES, key[..].into(), after.map(|marker| marker.encode(&key)));
+            self.changes.put(TREES, key[..].into(), after.map(|marker| marker.encode(&job.scope)));
         }
         Ok(())
     }
@@ -189,7 +219,7 @@ impl Step<'_> {
         if next.as_ref().is_some_and(|(key, value)| !is_sound(key, value)) {
             self.shard.report_damaged_index();
         }
-        let Some(scope) = next.and_then(|(key, _)| Scope::of_marker(&key)) else {
+        let Some(scope) = next.and_then(|(key, value)| Scope::of_marker(&key, &value)) else {
             (job.purpose, job.phase) = (Purpose::Review, Phase::Done);
             return Ok(());
         };
@@ -236,6 +266,9 @@ impl Step<'_> {
                 });
                 Ok(is_small.unwrap_or(exists))
             }
+            Scope::Values(definition) => {
+                Ok(self.shard.indexes.wanted.lock().as_ref().map_or(exists, |wanted| wanted.contains(definition)))
+            }
             Scope::Cache(name) => {
                 let sizes = self.shard.entry_bytes(name).zip(self.shard.bucket_bytes(&bucket_metadata_name(name)));
                 Ok(sizes.map_or(exists, |(entries, all)| {
@@ -279,22 +312,23 @@ impl Step<'_> {
         let is_own = |key: &[u8]| key.starts_with(&prefix);
         let next = walk_briefly(view, RECORDS, &from, is_own, STEP_ENTRIES, |key, record| {
             let store_key = StoreKey(key.try_into().unwrap_or_default());
-            let entry = match record::summary(&store_key, record) {
-                Ok(summary) => job.scope.entry(&store_key, &summary, marker),
-                Err(_) if marker.is_complete => None,
+            let entries = match record::summary(&store_key, record) {
+                Ok(summary) => job.scope.entries(&store_key, (record, &summary), marker),
+                Err(_) if marker.is_complete => Vec::new(),
                 // It can't be evicted before it is rebuilt, and then the scrub adds its entry.
-                Err(_) if matches!(job.scope, Scope::Cache(_)) => None,
+                Err(_) if matches!(job.scope, Scope::Cache(_)) => Vec::new(),
                 // It may belong to this bucket. With an entry, scans report it, and find it once it is rebuilt.
                 Err(_) if matches!(job.scope, Scope::Bucket(_)) && view.get(RECORDS, &store_key.0)?.is_some() => {
-                    Some(job.scope.bucket_entry(&store_key))
+                    let (key, value) = job.scope.bucket_entry(&store_key);
+                    value.map(|value| (key, value)).into_iter().collect()
                 }
                 // Its place in the index is unknown, so the build must wait until the record is rebuilt.
                 Err(_) => {
                     is_blocked = true;
-                    None
+                    Vec::new()
                 }
             };
-            if let Some((key, Some(value))) = entry {
+            for (key, value) in entries {
                 match view.get(TREES, &key)? {
                     Some(old) if *old == *value => {}
                     Some(old) if !is_sound(&key, &old) => shard.report_damaged_index(),

@@ -1,9 +1,14 @@
 //! Updates a shard's index entries in the same commit as the records that they refer to.
 
-use std::sync::atomic::Ordering;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
+use bytes::Bytes;
 use dynamo::{
     ident::{GROUP_BITS, is_items_name},
+    index::Catalog,
     layout::bucket_of,
     record::{self, Summary},
 };
@@ -25,7 +30,12 @@ const REMEMBERED_MAX: usize = 16;
 /// The writer searches for a gap (a run of deleted entries) around one in this many deleted items.
 const GAP_SAMPLING: u8 = 8;
 
-pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[RecordChange]) -> Result<(), ReadError> {
+pub(crate) fn update(
+    shard: &Shard,
+    edit: &mut Edit<'_, Tables>,
+    changes: &[RecordChange],
+    secondary: &Catalog,
+) -> Result<(), ReadError> {
     let (mut markers, exists) = (Vec::new(), shard.indexes.exists.load(Ordering::Relaxed));
     for change in changes {
         if exists && change.removes_unreadable() {
@@ -43,15 +53,18 @@ pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[Reco
         let is_overwrite = change.before.is_some() && change.after.is_some();
         let name = bucket.slice_ref(bucket_of(&bucket));
         let bucket = (!is_overwrite).then(|| Scope::Bucket(name.clone()));
-        for scope in group.into_iter().chain(bucket).chain([Scope::Cache(name)]) {
+        let values = secondary.of_bucket(&name).iter().map(Arc::clone).map(Scope::Values);
+        for scope in group.into_iter().chain(bucket).chain([Scope::Cache(name.clone())]).chain(values) {
             let marker = marker(edit, &scope, &mut markers)?;
+            let update = if matches!(scope, Scope::Values(_)) { update_values } else { update_entry };
             if let Some(marker) = marker
-                && !update_entry(edit, &shard.indexes.gaps, &scope, marker, change)?
+                && !update(edit, &shard.indexes.gaps, &scope, marker, change)?
             {
                 edit.delete(TREES, &scope.marker_key());
                 shard.report_damaged_index();
             }
-            if is_sampled && (marker.is_some() || matches!(scope, Scope::Group(_))) {
+            let depends_on_size = !matches!(scope, Scope::Values(_));
+            if is_sampled && depends_on_size && (marker.is_some() || matches!(scope, Scope::Group(_))) {
                 shard.request(Job::review(scope));
             }
         }
@@ -89,17 +102,57 @@ fn update_entry(
     }
     let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);
     let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };
+    write_entry(edit, gaps, is_sampled.then_some(scope), key, value.filter(|_| after.is_some()))
+}
+
+/// The same for the entries of a secondary index. Those of a damaged record stay until a scrub; queries ignore them.
+fn update_values(
+    edit: &mut Edit<'_, Tables>,
+    gaps: &Gaps,
+    scope: &Scope,
+    marker: Marker,
+    RecordChange { key, before, after }: &RecordChange,
+) -> Result<bool, ReadError> {
+    let [before, after] =
+        [before, after].map(|it| it.as_deref().and_then(|it| Some((it, record::summary(key, it).ok()?))));
+    if before.zip(after).is_some_and(|((old, _), (new, _))| record::values(old).eq(record::values(new))) {
+        return Ok(true);
+    }
+    let entries = |it: Option<(&[u8], Summary<'_>)>| {
+        it.map_or_else(Vec::new, |(record, summary)| scope.entries(key, (record, &summary), marker))
+    };
+    let mut obsolete: BTreeMap<_, _> = entries(before).into_iter().collect();
+    let mut added = entries(after);
+    added.retain(|(key, value)| obsolete.remove(key).is_none_or(|old| old != *value));
+    let sampled = key.0[31].is_multiple_of(GAP_SAMPLING).then_some(scope);
+    let added = added.into_iter().map(|(key, value)| (key, Some(value)));
+    for (key, value) in added.chain(obsolete.into_keys().map(|key| (key, None))) {
+        if !write_entry(edit, gaps, sampled, key, value)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Puts or deletes an entry, unless it or a neighbor is damaged. `sampled` is its scope if a gap is to be searched for.
+fn write_entry(
+    edit: &mut Edit<'_, Tables>,
+    gaps: &Gaps,
+    sampled: Option<&Scope>,
+    key: Vec<u8>,
+    value: Option<Bytes>,
+) -> Result<bool, ReadError> {
     if !edit.committed.has_sound_neighbours(TREES, &key, is_sound)? {
         return Ok(false);
     }
-    match value.filter(|_| after.is_some()) {
+    match value {
         Some(value) => {
             gaps.split(&key);
             edit.put(TREES, &key, value);
         }
         None if edit.get(TREES, &key)?.is_some() => {
             edit.delete(TREES, &key);
-            if is_sampled {
+            if let Some(scope) = sampled {
                 gaps.note_deleted(scope, key);
             }
         }

@@ -42,8 +42,8 @@ impl Writer {
         has_indexed || has_ranked == Ok(true) || can_read && gaps.has_work()
     }
 
-    /// Returns the maximum number of table entries per write. An item can be in its group's, its bucket's and its
-    /// cache's index.
+    /// Returns the number of table entries to reserve space for per write. An item can be in its group's, its bucket's
+    /// and its cache's index. What secondary indexes need beyond that is reserved once the changes are known.
     pub(super) fn entries_per_write(&self) -> usize {
         if self.shard.indexes.exists.load(Ordering::Relaxed) { 4 } else { 1 }
     }

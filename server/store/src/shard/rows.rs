@@ -1,11 +1,16 @@
 //! Implements [`dynamo::replica::Rows`], the protocol's storage interface for records and partition metadata, on a
 //! shard's tables, and collects the changes of one group commit.
 
-use std::{collections::VecDeque, ops::ControlFlow, sync::atomic::Ordering};
+use std::{
+    collections::VecDeque,
+    ops::ControlFlow,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use dynamo::{
     ident::StoreKey,
+    index::Catalog,
     merkle::{Change, MerkleTree},
     peer::TreePath,
     replica::{PartitionRow, RecordOutline, RowError, Rows, SplitCounts},
@@ -84,6 +89,8 @@ pub(super) struct ShardRows<'e> {
     /// The changes that the indexes lack, and those that rankings will need.
     unindexed: Vec<RecordChange>,
     records: Vec<RecordChange>,
+    /// The secondary indexes that the shard may have.
+    secondary: Arc<Catalog>,
     /// By how much buckets grow.
     sizes: BucketSizes,
     /// Like `sizes`, but only for the records that a running recount has already covered.
@@ -112,6 +119,7 @@ impl<'e> ShardRows<'e> {
             expiry: None,
             unindexed: Vec::new(),
             records: Vec::new(),
+            secondary: Arc::clone(&shard.indexes.maintained.lock()),
             sizes: BucketSizes::default(),
             recounted: BucketSizes::default(),
             counted: None,
@@ -215,7 +223,7 @@ impl<'e> ShardRows<'e> {
 
     /// To be called after the last change of a record.
     pub(super) fn update_indexes(&mut self) -> Result<(), RowsError> {
-        index_updates::update(self.shard, &mut self.edit, &self.unindexed)?;
+        index_updates::update(self.shard, &mut self.edit, &self.unindexed, &self.secondary)?;
         self.shard.rankings.retain_ranked(&mut self.unindexed);
         self.records.append(&mut self.unindexed);
         Ok(())
@@ -237,7 +245,7 @@ impl<'e> ShardRows<'e> {
         if let Some(expiry) = &mut self.expiry {
             expiry.replace(*key, before.as_deref(), after.map(|after| &after[..]));
         }
-        if RecordChange::matters(before.as_ref(), after) {
+        if RecordChange::matters(before.as_ref(), after, &self.secondary) {
             let is_long = before.as_ref().is_some_and(|before| before.len() > KEPT_BYTES_MAX);
             self.unindexed.push(RecordChange { key: *key, before, after: after.cloned() });
             if is_long {

@@ -214,6 +214,12 @@ impl Writer {
             }
             changes.extend(edit.finish(position));
         }
+        // A value can have hundreds of entries in secondary indexes.
+        if changes.len() as u64 > need.writes && !shard.indexes.maintained.lock().is_empty() {
+            need.writes = changes.len() as u64;
+            let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+            self.log.prepare_at_least(&mut self.space, &usage, &need, if is_delete { records } else { need.writes })?;
+        }
         self.feed.appended_bytes += logged.changes.bytes() as u64;
         changes.extend(logged.changes);
         self.group_bytes = changes.bytes() as u64;

@@ -5,6 +5,7 @@ mod autopilot;
 mod backups;
 mod bucket_options;
 mod diagnosis;
+mod indexes;
 mod reaping;
 mod regions;
 mod revocations;
@@ -354,6 +355,7 @@ impl admin::Server for Admin {
         compact(CompactParams, CompactResults): decode_json_request => answer_compact,
         diagnose(DiagnoseParams, DiagnoseResults): decode_json_request => answer_diagnose,
         drop_bucket(DropBucketParams, DropBucketResults): decode_json_request => buckets.delete,
+        indexes(IndexesParams, IndexesResults): decode_json_request => answer_indexes,
         load(LoadParams, LoadResults): decode_json_request => answer_load,
         reaping(ReapingParams, ReapingResults): decode_json_request => answer_reaping,
         regions(RegionsParams, RegionsResults): decode_json_request => answer_regions,

@@ -59,6 +59,7 @@ impl Admin {
         let is_known = known.contains(bucket.as_str());
         if mode == ChangeMode::RecordDrop {
             self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
+            self.drop_indexes(node.membership.indexes().of_bucket(bucket.as_bytes()).to_vec()).await?;
             let has_settings = is_known || node.membership.layout().buckets.contains_key(&bucket);
             return if has_settings { self.record_drop(bucket).await } else { Ok(()) };
         }
@@ -96,7 +97,7 @@ impl Admin {
         (bucket.to_owned(), if self.may(Role::Owner, bucket) { options } else { Options { max_bytes: 0, ..options } })
     }
 
-    fn may(&self, role: Role, bucket: &str) -> bool {
+    pub(super) fn may(&self, role: Role, bucket: &str) -> bool {
         self.caller.as_ref().is_none_or(|caller| caller.may(role, bucket))
     }
 }

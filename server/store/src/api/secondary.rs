@@ -1,0 +1,114 @@
+//! Selects the secondary indexes that the shards build and maintain, reports their progress, and reads their entries.
+
+use std::sync::Arc;
+
+use dynamo::{
+    group::{Merge, OwnerList, Query, Selection},
+    ident::StoreKey,
+    index::{Catalog, Definition},
+};
+
+use super::{
+    listing::{Entries, IndexWalk},
+    store::Store,
+};
+use crate::{
+    format::partitioning::{first_key_of, last_key_of},
+    index::{
+        entries::Scope,
+        jobs::{Job, Phase},
+    },
+    shard::state::Shard,
+    wal::read_view::View,
+};
+
+/// A listing of a secondary index's entries that is in progress. It reads one shard after the other.
+#[derive(Debug)]
+pub struct EntryWalk {
+    scope: Scope,
+    /// The shards that are left. The last is being read.
+    shards: Vec<usize>,
+    walk: IndexWalk,
+    selection: Selection,
+    merge: Merge,
+    now: u64,
+}
+
+/// A shard has no complete index. It is building one, unless it is full or has damaged records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexIncomplete;
+
+impl Store {
+    /// Sets the secondary indexes. The shards build those that they lack and drop all others, in the background. Until
+    /// the first call, they keep those that they have. Does not block.
+    pub fn set_indexes(&self, wanted: &Arc<Catalog>) {
+        for shard in self.shards() {
+            *shard.indexes.wanted.lock() = Some(Arc::clone(wanted));
+            let maintained = Arc::clone(&shard.indexes.maintained.lock());
+            let dropped = maintained.iter().filter(|definition| !wanted.contains(definition));
+            for definition in dropped.chain(wanted.iter()) {
+                shard.request(Job::review(Scope::Values(Arc::clone(definition))));
+            }
+        }
+    }
+
+    /// How much of an index was built, from 0 to 1; `None` if it is complete. Resumes a build that has stopped.
+    pub fn index_progress(&self, definition: &Arc<Definition>) -> Option<f64> {
+        let scope = Scope::Values(Arc::clone(definition));
+        let shards: Vec<_> = self.shards().map(|shard| self.build_progress(shard, &scope)).collect();
+        let sum: f64 = shards.iter().map(|progress| progress.unwrap_or(1.0)).sum();
+        shards.iter().any(Option::is_some).then(|| sum / shards.len() as f64)
+    }
+
+    fn build_progress(&self, shard: &Shard, scope: &Scope) -> Option<f64> {
+        if shard.read_index(scope, u64::MAX, |_| Ok(Some(()))).is_some() {
+            return None;
+        }
+        shard.request(Job::review(scope.clone()));
+        let [first, last] =
+            [first_key_of, last_key_of].map(|key| key(shard.number, self.identity().shards).first_bits());
+        let jobs = shard.indexes.jobs.lock();
+        let job = jobs.iter().find(|job| job.scope == *scope && job.phase == Phase::AddMissing);
+        let reached = job.and_then(|job| job.from.first_chunk()).map_or(first, |bits| u64::from_be_bytes(*bits));
+        Some(reached.saturating_sub(first) as f64 / (last - first) as f64)
+    }
+}
+
+impl EntryWalk {
+    /// The sort keys of `range` are entries. `now` decides which have expired.
+    pub fn new(store: &Store, definition: &Arc<Definition>, range: &Query, now: u64) -> Self {
+        let shards = match definition.is_grouped {
+            true => vec![store.shard_of(&range.any_address().store_key)],
+            false => (0..store.shards.len()).collect(),
+        };
+        let (scope, selection) = (Scope::Values(Arc::clone(definition)), Selection::new(range.clone(), now));
+        Self { scope, shards, walk: IndexWalk::default(), selection, merge: Merge::new(range), now }
+    }
+
+    /// Reads a chunk of each shard, as far as that completes it. Returns whether the list is complete.
+    pub fn step(&mut self, store: &Store, is_wanted: &dyn Fn(&StoreKey) -> bool) -> Result<bool, IndexIncomplete> {
+        let prefix = self.scope.prefix();
+        while let Some(shard) = self.shards.last().map(|number| store.shard(*number)) {
+            let entries = Entries { shard, scope: &self.scope, prefix: &prefix, is_wanted };
+            let read = |view: &View<'_, _>| self.walk.step(&entries, view, &mut self.selection, &mut 0, self.now);
+            let Some(is_done) = shard.read_index(&self.scope, self.now, read) else {
+                shard.request(Job::review(self.scope.clone()));
+                return Err(IndexIncomplete);
+            };
+            if !is_done {
+                return Ok(false);
+            }
+            let next = Selection::new(self.selection.query().clone(), self.now);
+            self.merge.add(std::mem::replace(&mut self.selection, next).finish());
+            self.walk = IndexWalk::default();
+            self.shards.pop();
+        }
+        Ok(true)
+    }
+
+    pub fn finish(self) -> OwnerList {
+        let (items, last) = self.merge.into_counted();
+        let items = items.into_iter().map(|(item, _)| item).collect();
+        OwnerList { items, is_cut: last.is_some(), ..OwnerList::default() }
+    }
+}
