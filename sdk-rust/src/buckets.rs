@@ -7,6 +7,7 @@ pub(crate) mod cache;
 pub(crate) mod claim;
 mod empty;
 mod ensure;
+mod indexes;
 mod options;
 pub(crate) mod partition_scan;
 mod properties;
@@ -21,7 +22,7 @@ use dynamo::{
 };
 use tokio::{sync::oneshot, task::spawn_local, time::sleep};
 
-use crate::{Bucket, Client, Error, deadline};
+use crate::{Bucket, Client, Error, IndexSpec, deadline};
 
 pub use claim::claim_for_caches;
 pub use empty::{count_all_keys, empty, remove};
@@ -69,6 +70,7 @@ pub struct BucketInfo {
 pub struct EnsureBucket {
     bucket: Bucket,
     wanted: Wanted,
+    indexes: Vec<IndexSpec>,
 }
 
 impl Client {
@@ -90,7 +92,7 @@ impl Client {
     /// # }
     /// ```
     pub fn ensure_bucket(&self, name: &str) -> EnsureBucket {
-        EnsureBucket { bucket: self.bucket(name), wanted: Wanted::default() }
+        EnsureBucket { bucket: self.bucket(name), wanted: Wanted::default(), indexes: Vec::new() }
     }
 
     /// Lists the buckets that have custom properties, eviction or compression, sorted by name. It reads no keys, so
@@ -107,8 +109,8 @@ impl Client {
         on_io_thread(&self.bucket(name), async |client| empty(&client, client.name(), |_, _| ()).await).await
     }
 
-    /// Like [`Client::empty_bucket`], and then resets the bucket's properties and storage options. A strong bucket stays
-    /// strong, and an operator's limits are kept. Needs the `owner` permission.
+    /// Like [`Client::empty_bucket`], and then resets the bucket's properties, storage options and indexes. A strong
+    /// bucket stays strong, and an operator's limits are kept. Needs the `owner` permission.
     pub async fn drop_bucket(&self, name: &str) -> Result<(), Error> {
         let work = async |client: Self| remove(&client, client.name(), |_, _| ()).await.map(drop);
         on_io_thread(&self.bucket(name), work).await
@@ -159,6 +161,22 @@ impl EnsureBucket {
         self.wanted.options.compression = Some(compression);
         self
     }
+
+    /// Requires a secondary [`Index`](crate::Index) on these fields of the bucket's JSON values, and waits until it is
+    /// built. Dots name nested fields. Other indexes are kept.
+    pub fn index(self, name: &str, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.with_index(name, fields.into_iter().map(Into::into).collect(), false)
+    }
+
+    /// Like [`Self::index`], for queries within one [`Group`](crate::Group). They ask only that group's owners.
+    pub fn group_index(self, name: &str, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.with_index(name, fields.into_iter().map(Into::into).collect(), true)
+    }
+
+    fn with_index(mut self, name: &str, fields: Vec<String>, is_grouped: bool) -> Self {
+        self.indexes.push(IndexSpec { name: name.to_owned(), fields, is_grouped });
+        self
+    }
 }
 
 impl IntoFuture for EnsureBucket {
@@ -166,9 +184,13 @@ impl IntoFuture for EnsureBucket {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { bucket, wanted } = self;
+        let Self { bucket, wanted, indexes } = self;
         let work = async move |client: Client| ensure(&client, client.name(), wanted).await;
-        Box::pin(async move { on_io_thread(&bucket, work).await.map(|()| bucket) })
+        Box::pin(async move {
+            indexes::check(bucket.name(), &indexes)?;
+            on_io_thread(&bucket, work).await?;
+            bucket.ensure_indexes(indexes).await.map(|()| bucket)
+        })
     }
 }
 

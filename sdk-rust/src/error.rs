@@ -188,6 +188,10 @@ impl Error {
         Self::Unavailable(Details::new("session_behind", true, message))
     }
 
+    pub(crate) fn index_building(message: impl Into<String>) -> Self {
+        Self::Unavailable(Details::new("index_building", true, message))
+    }
+
     pub(crate) fn corrupt(message: impl Into<String>) -> Self {
         Self::Corrupt(Details::new("corrupt", true, message))
     }

@@ -71,6 +71,7 @@ mod found;
 pub mod frontend;
 mod group;
 mod handle;
+mod index;
 mod list;
 mod lock;
 #[doc(hidden)]
@@ -117,6 +118,7 @@ pub use error::{Details, Error};
 pub use feed::{Feed, FeedChange, FeedEvent};
 pub use found::{Absent, Found, Lookup, Stored};
 pub use group::Group;
+pub use index::{Index, IndexOptions, IndexQuery};
 pub use list::{List, Page};
 pub use lock::{Lock, LockRequest};
 pub use many::{Batch, BatchError};
@@ -141,4 +143,5 @@ pub use dynamo::{
     segment::{InvalidSegment, Segment},
     version::{Actor, CausalContext, Content, Dot, Object, Version},
 };
+pub use schema::indexes::{IndexInfo, IndexSpec};
 pub use schema::convert::{Counter, HintBacklog, PeerCount, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};

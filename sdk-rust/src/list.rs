@@ -15,7 +15,7 @@ use dynamo::{
     layout::Level,
     operation::Consistency,
 };
-use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt, TryStreamExt, future::BoxFuture, stream};
 
 use crate::{
     Bucket, Error, IntoBytes, Scanned, client_level, deadline,
@@ -180,6 +180,11 @@ impl List {
         self
     }
 
+    /// Returns the items of this page and all later ones. The limit is the size of a page, and each has its own timeout.
+    pub fn stream(self) -> impl Stream<Item = Result<Scanned, Error>> + Send + Unpin {
+        all_pages(self.options.after.clone(), move |after| self.clone().after(after).into_future())
+    }
+
     /// The page, with the stored names of its items.
     pub(crate) async fn stored(mut self) -> Result<Page, Error> {
         let (mut query, deadline) = (self.query()?, deadline::after(self.defaults.timeout));
@@ -243,10 +248,7 @@ impl List {
         let ListOptions { prefix, start, end, after, limit, reverse, .. } = self.options.clone();
         let group = self.bucket.group_name().cloned();
         let group = group.ok_or_else(|| Error::invalid("only a group can be listed; nothing was sent. Use `scan`"))?;
-        let limit = limit.unwrap_or(LIMIT_DEFAULT).min(PAGE_ITEMS_MAX);
-        if limit == 0 {
-            return Err(Error::invalid("limit: a page must have room for at least one item; nothing was sent"));
-        }
+        let limit = page_limit(limit)?;
         for (field, bound) in [("prefix", &prefix), ("start", &start), ("end", &end)] {
             check_bound(field, bound)?;
         }
@@ -273,15 +275,42 @@ impl IntoFuture for List {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let mut page = self.stored().await?;
-            for item in &mut page.items {
-                let name = item.name();
-                let (bucket_bytes, group_bytes) = (name.bucket.len(), item.key.len() - name.key.len());
-                item.bucket.truncate(bucket_bytes);
-                item.key.advance(group_bytes);
-            }
-            Ok(page)
-        })
+        Box::pin(async move { self.stored().await.map(Page::with_sort_keys) })
     }
+}
+
+impl Page {
+    /// Replaces the stored names of a group's items.
+    pub(crate) fn with_sort_keys(mut self) -> Self {
+        for item in &mut self.items {
+            let name = item.name();
+            let (bucket_bytes, group_bytes) = (name.bucket.len(), item.key.len() - name.key.len());
+            item.bucket.truncate(bucket_bytes);
+            item.key.advance(group_bytes);
+        }
+        self
+    }
+}
+
+pub(crate) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
+    match limit.unwrap_or(LIMIT_DEFAULT) {
+        0 => Err(Error::invalid("limit: a page must have room for at least one item; nothing was sent")),
+        limit => Ok(limit.min(PAGE_ITEMS_MAX)),
+    }
+}
+
+/// The items of the pages from a token on. It ends after an error.
+pub(crate) fn all_pages(
+    after: String,
+    page: impl Fn(&str) -> BoxFuture<'static, Result<Page, Error>> + Send,
+) -> impl Stream<Item = Result<Scanned, Error>> + Send + Unpin {
+    let pages = stream::try_unfold(Some(after), move |after: Option<String>| {
+        let page = after.map(|after| page(&after));
+        async move {
+            let Some(page) = page else { return Ok::<_, Error>(None) };
+            let Page { items, next } = page.await?;
+            Ok(Some((stream::iter(items).map(Ok), next)))
+        }
+    });
+    Box::pin(pages.try_flatten())
 }

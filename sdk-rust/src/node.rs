@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, StoreKey},
     layout::NodeIndex,
-    operation::{Address, ErrorCode, Failure},
+    operation::Address,
     record,
     staging::Change,
     upgrade::ClusterVersion,
@@ -19,11 +19,15 @@ use schema::convert::{
     ImportRequest, JsonMethod, OverviewRequest, ReapCheck, ReapManyRequest, RepairRun, RepairStatus, SetBucket,
     StageRequest, StagedPlan, Status, Transfers, Users, UsersRequest,
 };
+use schema::indexes::{IndexesReply, IndexesRequest};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     Client, Error, IntoBytes, deadline,
-    driver::{Driver, jobs::connection_lost},
+    driver::{
+        Driver,
+        jobs::{connection_lost, unanswered},
+    },
 };
 
 /// A handle for administering one node, created by [`Client::node`].
@@ -276,6 +280,7 @@ impl Node {
             JsonMethod::Regions => admin_call!(self, regions_request, json),
             JsonMethod::BucketOptions => admin_call!(self, bucket_options_request, json),
             JsonMethod::Diagnose => admin_call!(self, diagnose_request, json),
+            JsonMethod::Indexes => admin_call!(self, indexes_request, json),
         }
     }
 
@@ -295,21 +300,18 @@ impl Node {
         self.call_serialized(JsonMethod::BucketOptions, request).await
     }
 
+    /// Lists or changes secondary indexes, and reports how far this node has built them.
+    #[doc(hidden)]
+    pub async fn indexes(&self, request: &IndexesRequest) -> Result<IndexesReply, Error> {
+        self.call_serialized(JsonMethod::Indexes, request).await
+    }
+
     pub(crate) async fn id(&self) -> Result<NodeId, Error> {
         self.client.shared().ready(deadline::after(self.timeout)).await?;
         let layout = self.client.cached_ring();
         let no_node = || Error::invalid(format!("the ring has no node {}", self.index.0));
         Ok(layout.member(self.index).ok_or_else(no_node)?.id)
     }
-}
-
-/// The error for a call without a reply. A node of the previous release responds to an unknown method with an exception.
-fn unanswered(error: capnp::Error) -> Error {
-    if error.kind != capnp::ErrorKind::Unimplemented {
-        return connection_lost(error);
-    }
-    let message = "the node runs a release that does not support this feature; nothing was done. Upgrade the node";
-    Error::from_failure(Failure { retryable: true, ..Failure::new(ErrorCode::Unsupported, message) })
 }
 
 impl Held {

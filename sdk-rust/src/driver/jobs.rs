@@ -10,6 +10,7 @@ use std::{
 use dynamo::{
     group::{OwnerList, Query},
     ident::{Id, NodeId},
+    index::query::{self, Answer},
     layout::{Layout, NodeIndex},
     operation::{ErrorCode, Failure},
 };
@@ -171,6 +172,27 @@ impl Driver {
             Ok((ReplyHeader::decode(reply.get_header()), convert::decode_owner_list(reply)))
         });
         self.page_of(node, list.await)
+    }
+
+    /// Fetches one node's entries of a secondary index. Partition numbers refer to the layout of `epoch`.
+    pub(crate) async fn query(
+        self: &Rc<Self>,
+        node: NodeId,
+        epoch: u64,
+        query: &query::Query,
+        budget: Duration,
+    ) -> Result<Answer, ScanPageError> {
+        let answer = self.within(budget, async {
+            let kv = self.capabilities(node).await?.kv;
+            let mut request = kv.query_request();
+            let mut wire = request.get().init_request();
+            RequestHeader { epoch, ..self.header(budget) }.encode(wire.reborrow().init_header());
+            convert::encode_index_query(wire, query);
+            let response = request.send().promise.await.map_err(unanswered)?;
+            let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
+            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_index_answer(reply)))
+        });
+        self.page_of(node, answer.await)
     }
 
     /// Applies the layout version and region state in a node's reply, and classifies its error.
@@ -336,4 +358,13 @@ impl Driver {
 
 pub(crate) fn connection_lost(error: capnp::Error) -> Error {
     Error::connection_lost(format!("the connection was lost before the response arrived: {error}"))
+}
+
+/// The error for a call without a reply. A node of the previous release responds to an unknown method with an exception.
+pub(crate) fn unanswered(error: capnp::Error) -> Error {
+    if error.kind != capnp::ErrorKind::Unimplemented {
+        return connection_lost(error);
+    }
+    let message = "the node runs a release that does not support this feature; nothing was done. Upgrade the node";
+    Error::from_failure(Failure { retryable: true, ..Failure::new(ErrorCode::Unsupported, message) })
 }
