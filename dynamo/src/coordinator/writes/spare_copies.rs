@@ -32,8 +32,7 @@ const LOCAL_READ_MS: u64 = 60_000;
 /// cost those a second round trip.
 const READS_MIN: u32 = 1_000;
 
-/// From this many writes a second, copies are held for all clients: several then share a message, which saves the
-/// coordinator more than the faster of two owners would save a client.
+/// From this many writes a second, copies are held for all clients, because several then share a flush.
 const WRITES_MIN: u32 = 500;
 
 #[derive(Debug, Default)]
