@@ -30,6 +30,13 @@ pub const FIELDS_MAX: usize = 4;
 /// The maximum length of a field's path, which also bounds the depth to which values are parsed.
 const PATH_BYTES_MAX: usize = 128;
 
+/// The maximum size of the names and definitions in the cluster settings, which other features need too. It suffices for
+/// thousands of indexes. The name of a dropped index stays there.
+const SETTINGS_BYTES_MAX: usize = 256 << 10;
+
+/// The size of an entry of the settings, besides the names of its bucket and index, and its definition.
+const SETTING_OVERHEAD_BYTES: usize = 38;
+
 /// What an index contains. A changed definition is another index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Definition {
@@ -68,6 +75,21 @@ impl Definition {
             return Ok(());
         };
         Err(Failure::new(ErrorCode::InvalidRequest, problem + "; nothing was changed"))
+    }
+
+    /// Fails if the settings have no room for the index.
+    pub fn check_room(&self, settings: &Settings) -> Result<(), Failure> {
+        let sizes =
+            settings.under(INDEX_SETTINGS).map(|(name, value)| name.len() + value.len() + SETTING_OVERHEAD_BYTES);
+        if sizes.sum::<usize>() < SETTINGS_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "the cluster has no room for index {}; nothing was changed. The definitions of indexes and the names of \
+             dropped ones may take 256 KiB",
+            self.name
+        );
+        Err(Failure::new(ErrorCode::TooLarge, message))
     }
 
     /// Adds the index to the settings.

@@ -30,6 +30,10 @@ pub const ENTRIES_MAX: usize = 256;
 /// The maximum size of an entry's fields, without their tags and ends.
 pub const FIELD_BYTES_MAX: usize = 1_024;
 
+/// The maximum size of the fields of all those entries. A long field beside a long array would otherwise make a write
+/// hundreds of times larger.
+const ALL_FIELDS_BYTES_MAX: usize = 32 << 10;
+
 /// The maximum size of an entry, or of the bound of a range.
 pub const ENTRY_BYTES_MAX: usize = FIELD_BYTES_MAX + 2 * FIELDS_MAX + KEY_BYTES_MAX + 2;
 
@@ -39,7 +43,7 @@ const ITEM: u8 = 3;
 /// Why a value can't be indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unindexable {
-    #[error("its arrays would need more than {ENTRIES_MAX} entries")]
+    #[error("its arrays would need more than {ENTRIES_MAX} entries, or more than 32 KiB")]
     TooManyEntries,
     #[error("its indexed fields have more than {FIELD_BYTES_MAX} bytes")]
     TooLong,
@@ -118,7 +122,8 @@ impl Definition {
             let extend = |earlier: &Vec<u8>| choices.iter().map(|field| [&earlier[..], field].concat()).collect();
             combinations = combinations.iter().flat_map::<Vec<_>, _>(extend).collect();
         }
-        Ok(combinations)
+        let bytes: usize = combinations.iter().map(Vec::len).sum();
+        if bytes > ALL_FIELDS_BYTES_MAX { Err(Unindexable::TooManyEntries) } else { Ok(combinations) }
     }
 
     /// `None` if the index does not apply to a record with these names.

@@ -94,6 +94,8 @@ fn a_value_has_an_entry_for_each_combination_of_its_elements() {
     assert_eq!([tags(256), tags(257)], [Ok(256), Err(Unindexable::TooManyEntries)]);
     let long = |bytes: usize| count(&format!(r#"{{"tags": "{}"}}"#, "a".repeat(bytes)));
     assert_eq!([long(1_024), long(1_025)], [Ok(1), Err(Unindexable::TooLong)]);
+    let wide = format!(r#"{{"tags": {:?}, "lines": {{"sku": "{}"}}}}"#, (0..40).collect::<Vec<_>>(), "a".repeat(900));
+    assert_eq!(count(&wide), Err(Unindexable::TooManyEntries));
     assert_eq!(count(r#"{"tags": 1e99999999999}"#), Err(Unindexable::HugeExponent));
 }
 

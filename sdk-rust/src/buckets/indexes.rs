@@ -14,6 +14,9 @@ use crate::{Bucket, Client, Error};
 const POLL_FIRST: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(200);
 
+/// A build shows no progress while it checks or removes the entries of an earlier one.
+const STALL_MIN: Duration = Duration::from_mins(1);
+
 impl Bucket {
     /// Adds secondary indexes, which the nodes then build in the background. One that exists is left as it is. Adding one
     /// needs the `owner` permission. If an index of that name has other fields, it fails with [`Error::Conflict`].
@@ -24,7 +27,7 @@ impl Bucket {
     }
 
     /// Like [`Self::add_indexes`], and waits until the nodes that respond have built them. It fails with `index_building`
-    /// only if the build makes no progress for the length of the timeout, or ten seconds if that is longer.
+    /// only if the build makes no progress for the length of the timeout, or a minute if that is longer.
     pub async fn ensure_indexes(&self, indexes: Vec<IndexSpec>) -> Result<(), Error> {
         if indexes.is_empty() {
             return Ok(());
@@ -90,14 +93,16 @@ async fn list(client: &Client, survey: &Survey) -> Result<Vec<IndexInfo>, Error>
 
 async fn await_builds(client: &Client, wanted: &[IndexSpec]) -> Result<(), Error> {
     let survey = Survey::with_newest_layout(client).await?;
-    let (mut pause, mut before, mut progressed) = (POLL_FIRST, Vec::new(), Instant::now());
+    let (mut pause, mut before, mut progressed) = (POLL_FIRST, 0.0, Instant::now());
     loop {
         let known = retrying(client, async || list(client, &survey).await).await?;
         let is_ready = |spec: &&IndexSpec| known.iter().any(|index| index.name == spec.name && index.is_ready);
         let Some(IndexSpec { name, .. }) = wanted.iter().find(|spec| !is_ready(spec)) else { return Ok(()) };
-        if known != before {
-            (before, progressed) = (known, Instant::now());
-        } else if progressed.elapsed() > timeout(client).max(NODE_TIMEOUT_MIN) {
+        // A build that keeps failing starts again, so only a new maximum counts.
+        let progress: f64 = known.iter().map(|index| index.progress).sum();
+        if progress > before {
+            (before, progressed) = (progress, Instant::now());
+        } else if progressed.elapsed() > timeout(client).max(STALL_MIN) {
             return Err(Error::index_building(format!(
                 "the build of index {name} makes no progress. A node may be full or have damaged records; see `quorate \
                  status`"

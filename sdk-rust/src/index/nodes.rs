@@ -21,7 +21,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    Error,
+    Error, deadline,
     driver::{
         Driver,
         jobs::{ScanPageError, ScanPageErrorReason},
@@ -33,9 +33,9 @@ use crate::{
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// After a node has refused, each other one is awaited for at most this long. One that hangs would otherwise keep the
-/// query from being repeated, for example with a newer layout.
-const PATIENCE_AFTER_REFUSAL: Duration = Duration::from_millis(500);
+/// After a node has refused, each other one is awaited for at most this long, and twice as long in the next round. One that
+/// hangs would otherwise keep the query from being repeated, for example with a newer layout.
+const PATIENCE_FIRST: Duration = Duration::from_millis(500);
 
 /// Merges the lists of enough nodes, or fails by the deadline.
 pub(super) async fn merge(
@@ -46,10 +46,10 @@ pub(super) async fn merge(
 ) -> Result<Candidates, Error> {
     let config = &reader.bucket.handle().shared.config;
     let mut attempts_left = if config.fail_fast { 1 } else { config.attempts_max.unwrap_or(u32::MAX) };
-    let mut pause = PAUSE_FIRST;
+    let (mut pause, mut patience) = (PAUSE_FIRST, PATIENCE_FIRST);
     loop {
         reader.follow_layout()?;
-        let ScanPageError { reason, error } = match round(driver, reader, query, deadline).await {
+        let ScanPageError { reason, error } = match round(driver, reader, query, patience, deadline).await {
             Ok(candidates) => return Ok(candidates),
             Err(failure) => failure,
         };
@@ -58,7 +58,7 @@ pub(super) async fn merge(
             return Err(error);
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        (pause, patience) = ((pause * 2).min(PAUSE_MAX), (patience * 2).min(deadline::TIMEOUT_MAX));
     }
 }
 
@@ -66,6 +66,7 @@ async fn round(
     driver: &Rc<Driver>,
     reader: &ListingReader,
     query: &Query,
+    patience: Duration,
     deadline: Instant,
 ) -> Result<Candidates, ScanPageError> {
     let (layout, began) = (&*reader.layout, Instant::now());
@@ -85,7 +86,7 @@ async fn round(
         let reply = match (is_complete, has_refusal) {
             (true, _) if first_owners.is_empty() => break,
             (true, _) => timeout(began.elapsed().min(PAUSE_FIRST), asked.next()).await,
-            (false, true) => timeout(PATIENCE_AFTER_REFUSAL, asked.next()).await,
+            (false, true) => timeout(patience, asked.next()).await,
             (false, false) => Ok(asked.next().await),
         };
         let Ok(Some((owner, answer))) = reply else { break };

@@ -5,7 +5,7 @@
 mod changes;
 mod feed;
 mod groups;
-mod indexes;
+pub mod indexes;
 pub mod kv;
 pub mod listing;
 pub mod peer;

@@ -37,6 +37,7 @@ pub(super) async fn answer(driver: &Driver, header: &RequestHeader, query: &Quer
     let covered = covered(driver, query);
     let walk = async |range| entries(driver, &definition, range, &covered, deadline).await;
     let (Ok(mut list), Ok(rejects)) = (walk(query.range.clone()).await?, walk(query.rejects()).await?) else {
+        report_blockers(driver);
         return Ok(Answer { definition, listing: None });
     };
     describe(driver, &definition, query.range.detail, &mut list, deadline).await?;
@@ -44,6 +45,11 @@ pub(super) async fn answer(driver: &Driver, header: &RequestHeader, query: &Quer
     check_epoch(driver, header.epoch)?;
     let rejects = rejects.items.into_iter().map(|item| item.sort_key).collect();
     Ok(Answer { definition, listing: Some(Listing { covered: covered.to_vec(), list, rejects }) })
+}
+
+/// Has the damaged records rebuilt that keep an index from being built.
+pub fn report_blockers(driver: &Driver) {
+    driver.node.store.take_index_blockers().into_iter().for_each(|key| report_damage(driver, key));
 }
 
 /// Whether another node counts the same query. That is the first owner of its first partition.

@@ -60,6 +60,11 @@ impl Store {
         shards.iter().any(Option::is_some).then(|| sum / shards.len() as f64)
     }
 
+    /// Returns the damaged records that have stopped builds since the last call. They have to be rebuilt.
+    pub fn take_index_blockers(&self) -> Vec<StoreKey> {
+        self.shards().filter_map(|shard| shard.indexes.blocker.lock().take()).collect()
+    }
+
     fn build_progress(&self, shard: &Shard, scope: &Scope) -> Option<f64> {
         if shard.read_index(scope, u64::MAX, |_| Ok(Some(()))).is_some() {
             return None;

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::index::Catalog;
+use dynamo::{ident::StoreKey, index::Catalog};
 use parking_lot::Mutex;
 
 use super::{
@@ -39,6 +39,8 @@ pub(crate) struct Indexes {
     /// Number of deleted entries that listings have skipped because no checkpoint has removed them yet.
     pub(crate) skipped: AtomicU64,
     pub(crate) gaps: Gaps,
+    /// A damaged record that has stopped a build.
+    pub(crate) blocker: Mutex<Option<StoreKey>>,
     /// The secondary indexes that the cluster has; `None` until the node has said so.
     pub(crate) wanted: Mutex<Option<Arc<Catalog>>>,
     /// The secondary indexes that may have a marker. Only the writer changes this, between commits.

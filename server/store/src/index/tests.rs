@@ -8,6 +8,7 @@ mod feed;
 mod interruptions;
 mod model;
 mod rankings;
+mod secondary;
 
 use std::{
     ops::{ControlFlow, Range},

@@ -95,6 +95,24 @@ impl Shard {
         }
     }
 
+    /// Requests that were ignored while a job ran are not repeated by any reader, if they concern a dropped index or one
+    /// that nobody queries.
+    fn review_secondary_after(&self, scope: &Scope, purpose: Purpose) {
+        let Some(wanted) = self.indexes.wanted.lock().clone() else { return };
+        let is_due = |definition: &Definition| {
+            wanted.contains(definition) != self.indexes.maintained.lock().contains(definition)
+        };
+        match scope {
+            _ if purpose == Purpose::Reset => {
+                wanted.iter().for_each(|it| self.request(Job::review(Scope::Values(Arc::clone(it)))));
+            }
+            Scope::Values(definition) if is_due(definition) && self.gauges.pressure() == Pressure::Free => {
+                self.request(Job::review(scope.clone()));
+            }
+            Scope::Values(_) | Scope::Group(_) | Scope::Bucket(_) | Scope::Cache(_) => {}
+        }
+    }
+
     /// Sets whether commits look for the marker of a secondary index.
     fn maintain(&self, definition: &Arc<Definition>, is_maintained: bool) {
         let mut maintained = self.indexes.maintained.lock();
@@ -140,7 +158,13 @@ impl Shard {
             budget_us.store(budget_us.load(Ordering::Relaxed).saturating_sub(took_us), Ordering::Relaxed);
         }
         jobs.pop_front();
+        let has_ended = job.phase == Phase::Done;
+        let (scope, purpose) = (job.scope.clone(), job.purpose);
         jobs.extend(goes_on.then_some(job));
+        drop(jobs);
+        if has_ended {
+            self.review_secondary_after(&scope, purpose);
+        }
         #[cfg(test)]
         if let Some(steps) = &mut *steps_left {
             *steps -= 1;
@@ -325,6 +349,7 @@ impl Step<'_> {
                 // Its place in the index is unknown, so the build must wait until the record is rebuilt.
                 Err(_) => {
                     is_blocked = true;
+                    *shard.indexes.blocker.lock() = Some(store_key);
                     Vec::new()
                 }
             };

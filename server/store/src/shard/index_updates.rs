@@ -118,11 +118,12 @@ fn update_values(
     if before.zip(after).is_some_and(|((old, _), (new, _))| record::values(old).eq(record::values(new))) {
         return Ok(true);
     }
-    let entries = |it: Option<(&[u8], Summary<'_>)>| {
+    let entries = |it: Option<(&[u8], Summary<'_>)>, marker| {
         it.map_or_else(Vec::new, |(record, summary)| scope.entries(key, (record, &summary), marker))
     };
-    let mut obsolete: BTreeMap<_, _> = entries(before).into_iter().collect();
-    let mut added = entries(after);
+    // Only some ranges were pruned up to the marker's time.
+    let mut obsolete: BTreeMap<_, _> = entries(before, Marker { pruned_until: 0, ..marker }).into_iter().collect();
+    let mut added = entries(after, marker);
     added.retain(|(key, value)| obsolete.remove(key).is_none_or(|old| old != *value));
     let sampled = key.0[31].is_multiple_of(GAP_SAMPLING).then_some(scope);
     let added = added.into_iter().map(|(key, value)| (key, Some(value)));

@@ -15,7 +15,7 @@ use crate::{
 
 impl Fixture {
     /// Lets index jobs run `steps` more steps, and waits for those. `None` removes the limit.
-    fn allow_steps(&self, steps: Option<usize>) {
+    pub(super) fn allow_steps(&self, steps: Option<usize>) {
         let shard = self.store.shard(0);
         *shard.indexes.steps_left.lock() = steps;
         shard.queue.wake();

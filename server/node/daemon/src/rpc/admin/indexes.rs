@@ -8,18 +8,15 @@ use dynamo::{
     access::Role,
     ident::NodeId,
     index::{Catalog, Definition},
-    operation::{ErrorCode, Failure},
+    operation::Failure,
     settings::Settings,
     upgrade::Feature,
 };
 use schema::indexes::{IndexInfo, IndexesReply, IndexesRequest};
-use server::membership::unblocked;
+use server::{membership::unblocked, rpc::indexes::report_blockers};
 use tokio::time::timeout;
 
 use super::Admin;
-
-/// The maximum number of indexes in a cluster. Each new one makes every node read all its records.
-const CLUSTER_INDEXES_MAX: usize = 1_000;
 
 /// How long to wait for the members to store a change. One that hangs learns of it later.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,6 +40,7 @@ impl Admin {
         if let (Some(caller), Some(bucket)) = (&self.caller, bucket.as_deref().filter(|bucket| !is_user(bucket))) {
             caller.check(Role::Read, bucket)?;
         }
+        report_blockers(&self.driver);
         let (node, catalog) = (&self.driver.node, self.driver.node.membership.indexes());
         let is_listed = |index: &Definition| bucket.as_ref().is_none_or(|name| *name == index.bucket);
         let listed = catalog.iter().filter(|index| is_listed(index) && is_user(&index.bucket));
@@ -75,12 +73,8 @@ impl Admin {
         let act = format!("add indexes {names:?} to bucket {bucket}");
         let add = move |settings: &mut Settings, wall_ms, node| {
             for index in &added {
-                let catalog = Catalog::of(settings);
-                catalog.check_addition(index)?;
-                if catalog.iter().count() >= CLUSTER_INDEXES_MAX {
-                    let message = format!("a cluster can have {CLUSTER_INDEXES_MAX} indexes; nothing was changed");
-                    return Err(Failure::new(ErrorCode::TooLarge, message));
-                }
+                Catalog::of(settings).check_addition(index)?;
+                index.check_room(settings)?;
                 index.store(settings, wall_ms, node);
             }
             Ok(())
