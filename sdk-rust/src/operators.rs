@@ -13,3 +13,4 @@ pub use schema::convert::{
     JsonMethod, LoadRange, NodeOverview, PlanNode, PlanReport, ReapCheck, SetBucket, StagedPlan, TokenEntry, Transfer,
     Transfers, UserEntry, Users, UsersRequest,
 };
+pub use schema::indexes::IndexesRequest;

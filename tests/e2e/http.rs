@@ -356,6 +356,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
         }
         let url = nodes.url(&path.replace("{bucket}", "b").replace("{key}", "k").replace("{node}", "n0"));
         let url = url.replace("{group}", "g").replace("{user}", "root").replace("{token}", "00000000");
+        let url = url.replace("{index}", "i");
         for method in methods.as_object().unwrap().keys().filter(|method| *method != "parameters") {
             let method = method.to_uppercase();
             let url = if method == "DELETE" && path == "/v1/buckets/{bucket}" {
@@ -370,6 +371,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
                 "/v1/ring/commit" => r#"{"epoch": 2, "plan": "00000000000000000000000000000000"}"#,
                 "/v1/buckets" => r#"{"bucket": "b", "properties": {"level": "all"}}"#,
                 path if path.ends_with("/limits") => r#"{"operations_per_second": 1}"#,
+                "/v1/buckets/{bucket}/indexes/{index}" => r#"{"fields": ["f"]}"#,
                 "/v1/users" => r#"{"name": "new"}"#,
                 "/v1/users/{user}" => r#"{"grant": [{"role": "read", "buckets": "*"}]}"#,
                 "/v1/buckets/{bucket}" if method == "PATCH" => r#"{"level": "all"}"#,

@@ -29,12 +29,14 @@ pub mod dev;
 pub mod disk;
 pub mod encoding;
 pub mod exit;
+pub mod index;
 pub mod init;
 pub mod kv;
 pub mod local;
 pub mod node;
 pub mod output;
 mod output_file;
+mod page;
 pub mod progress;
 pub mod reap;
 pub mod redis;
@@ -117,6 +119,9 @@ Examples:
     /// List, configure, limit and empty buckets.
     #[command(subcommand)]
     Bucket(bucket::Bucket),
+    /// Find keys by the fields of their JSON values, with secondary indexes.
+    #[command(subcommand)]
+    Index(index::Index),
     /// Back up a running cluster to a folder or S3, and restore it.
     #[command(subcommand, after_help = backup::HELP)]
     Backup(backup::Backup),
@@ -171,6 +176,7 @@ impl Cli {
             Command::Ring(ring) => conclude(ring.run()),
             Command::Region(region) => conclude(region.run()),
             Command::Bucket(bucket) => conclude(bucket.run()),
+            Command::Index(index) => conclude(index.run()),
             Command::Backup(backup) => conclude(backup.run()),
             Command::Certs(certs) => conclude(certs.run()),
             Command::Auth(auth) => conclude(auth.run()),

@@ -3,6 +3,7 @@
 mod table;
 
 use admin::{
+    indexes::Build,
     ring::names::Names,
     status::{
         self, ClusterReport, Health, Progress, are_all_serving, is_serving, membership,
@@ -160,6 +161,9 @@ fn print_progress(report: &ClusterReport) -> Result<(), CommandError> {
         if let Some(estimate) = estimate {
             output::say!("{what}: {estimate}")?;
         }
+    }
+    for Build { bucket, name, progress } in &report.building_indexes {
+        output::say!("building index: {name} of {bucket}, {}", crate::index::percent(*progress))?;
     }
     Ok(())
 }

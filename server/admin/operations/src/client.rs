@@ -27,9 +27,10 @@ use crate::{AdminError, ErrorKind};
 pub use clock::{clock_now, cluster_ms, wall_ms};
 pub use nodes::{Answers, NodeReply, RingRequestError};
 pub use quorate::{
-    Bucket, Change as ChangeOfKey, Content, Context, Error, Group, Held, Hint, Inspection, List, Lock, Lookup, Marker,
-    Node, Object, Page, PeerStatus, Ranking, RankingPage, RepairRun, RepairStatus, RepairTask, Scan, Scanned,
-    Session as UserSession, Status as StatusAnswer, Stored, Url, Version, Watch,
+    Bucket, Change as ChangeOfKey, Content, Context, Error, Group, Held, Hint, IndexInfo, IndexOptions, IndexSpec,
+    Inspection, List, Lock, Lookup, Marker, Node, Object, Page, PeerStatus, Ranking, RankingPage, RepairRun,
+    RepairStatus, RepairTask, Scan, Scanned, Session as UserSession, Status as StatusAnswer, Stored, Url, Version,
+    Watch,
     bridge::parse_conflict_rule,
     operators::{
         Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure, HistoryEntry,

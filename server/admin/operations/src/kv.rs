@@ -56,11 +56,12 @@ pub fn scanned_as_json(key: &Scanned) -> Value {
     object
 }
 
-/// An item of a group (keys stored together in sorted order) as JSON, with its values if they were read.
-pub fn item_as_json(group: &[u8], item: &Scanned) -> Value {
+/// An item of a page as JSON, with its values if they were read. `group` is the group that was listed, if any.
+pub fn listed_as_json(group: Option<&[u8]>, item: &Scanned) -> Value {
     let mut object = scanned_as_json(item);
-    insert_json(&mut object, "group", group);
-
+    if let Some(group) = group {
+        insert_json(&mut object, "group", group);
+    }
     object
 }
 

@@ -19,6 +19,7 @@ pub mod encoding;
 mod error;
 pub mod format;
 pub mod hot_keys;
+pub mod indexes;
 pub mod key_inspection;
 pub mod kv;
 pub mod limits;

@@ -15,7 +15,7 @@ use dynamo::{
     layout::{Layout, MemberState, NodeIndex},
     ring::topology::LISTED_PEERS_MAX,
 };
-use futures_util::future::join3;
+use futures_util::future::{join, join3};
 use health::OwnerCoverage;
 use isolation::Isolation;
 use quorate::buckets::options_at;
@@ -26,6 +26,7 @@ use crate::{
     AdminError, ErrorKind,
     autopilot::{self, AutopilotReport},
     client::{Change, ClusterConnection, NodeStatus, StagedPlan, sleep, wall_ms},
+    indexes::{self, Build},
     ring::names::Names,
     upgrade,
 };
@@ -55,6 +56,7 @@ pub struct ClusterReport {
     pub autopilot: Option<AutopilotReport>,
     /// The retention of the change log of all buckets; `None` if it is off, or the caller may not see it.
     pub change_log_ms: Option<u64>,
+    pub building_indexes: Vec<Build>,
 }
 
 /// Queries all nodes, and then determines which operations fail without the unavailable ones.
@@ -81,7 +83,9 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     let replaced = replaced.map(|member| member.name.clone()).collect();
     let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
     let upgrade = upgrade::state(connection, &nodes);
-    let change_log_ms = change_log_ms(connection, &nodes).await;
+    let serving: Vec<NodeIndex> = nodes.iter().filter(|node| is_serving(node)).map(|node| node.index).collect();
+    let (change_log_ms, building_indexes) =
+        join(change_log_ms(connection, &nodes), indexes::builds(connection, &serving)).await;
     let staged = staging.as_ref().map(membership::viable_changes).unwrap_or_default();
     let health = Health::new(&layout, &nodes, &losses, apart.as_ref(), &staged);
     ClusterReport {
@@ -97,6 +101,7 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         upgrade,
         autopilot,
         change_log_ms,
+        building_indexes,
     }
 }
 
@@ -207,6 +212,7 @@ pub fn summary(report: &ClusterReport) -> Value {
     object["upgrade"] = upgrade::summary(&report.upgrade);
     object["autopilot"] = json!(report.autopilot);
     object["change_log_ms"] = report.change_log_ms.into();
+    object["building_indexes"] = json!(report.building_indexes);
     object["reaping"] = json!({"waiting_for": reaping_waits_for(&report.nodes)});
     let clocks = report.deviations.iter().map(warnings::of_clock);
     let findings = membership::findings(report).into_iter().chain(clocks).chain(warnings::findings(&report.nodes));

@@ -1,16 +1,13 @@
 //! `quorate kv list`: lists the items of a group (keys stored together in order, like a Cassandra partition).
 
-use admin::kv::item_as_json;
 use clap::Args;
 use dynamo::ident::BUCKET_DEFAULT;
-use serde_json::{Value, json};
 
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, ClusterConnection, Page, Scanned},
-    encoding::{cell, value_cell},
+    client::{self, ClusterConnection, Page},
     exit::{CommandError, Exit},
-    output::{self, Output, Rows},
+    page,
 };
 
 /// List the items of a group in the order of their sort keys.
@@ -68,18 +65,8 @@ pub struct List {
 
 impl List {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let Page { items, next, .. } =
-            client::with_connection(&self.cluster, async |connection| self.read(connection).await)?;
-        if self.cluster.output == Output::Json {
-            let items: Value = items.iter().map(|item| item_as_json(self.group.as_bytes(), item)).collect();
-            output::print_json(&json!({ "items": items, "next": next }))?;
-            return Ok(Exit::Done);
-        }
-        self.table(&items).print()?;
-        if let Some(next) = next {
-            eprintln!("quorate: there may be more items; continue with --after {next}");
-        }
-        Ok(Exit::Done)
+        let page = client::with_connection(&self.cluster, async |connection| self.read(connection).await)?;
+        page::print(&page, Some(&self.group), self.values, self.cluster.output)
     }
 
     /// Joins pages until there are enough items.
@@ -96,19 +83,5 @@ impl List {
             joined.next = page.next;
         }
         Ok(joined)
-    }
-
-    fn table(&self, items: &[Scanned]) -> Rows {
-        let mut rows = Rows::new(if self.values { "KEY | >BYTES | VALUE" } else { "KEY | >BYTES | >VALUES" });
-        for item in items {
-            let Some(found) = &item.found else {
-                rows.push([cell(&item.key), output::grouped(item.value_bytes), item.siblings.to_string()]);
-                continue;
-            };
-            for sibling in found.siblings() {
-                rows.push([cell(&item.key), output::grouped(sibling.value_bytes), value_cell(&sibling.value)]);
-            }
-        }
-        rows
     }
 }

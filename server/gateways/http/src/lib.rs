@@ -16,6 +16,7 @@ mod deadline;
 mod execution;
 mod groups;
 mod health;
+mod indexes;
 mod keys;
 mod lateness;
 mod listing;

@@ -17,11 +17,11 @@ use super::{
 };
 use admin::{
     client::{Bucket, ClusterConnection, Error, Group, List, Page, Scanned},
-    kv::{item_as_json, scanned_as_json},
+    kv::{listed_as_json, scanned_as_json},
 };
 
 /// Maximum number of ready lines that are sent in one chunk.
-const LINES_AT_ONCE: usize = 64;
+pub(super) const LINES_AT_ONCE: usize = 64;
 
 /// Maximum value bytes that are read at a time, unless a single item is larger. A whole page may hold a gigabyte, and
 /// the client may read it slowly.
@@ -58,7 +58,8 @@ pub(super) async fn list_group(call: Call) -> Result<Response<Body>, Problem> {
     let session = call.session().await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout).consistency(consistency);
     let group = bucket.group(scope.group().unwrap_or_default());
-    let list = group.list().prefix(prefix).start(start).end(end).after(&after.unwrap_or_default());
+    let list = group.list().prefix(prefix).start(start.unwrap_or_default()).end(end.unwrap_or_default());
+    let list = list.after(&after.unwrap_or_default());
     let list = if values { list.listed_values() } else { list };
     let Page { items, next, .. } =
         limit.into_iter().fold(if reverse { list.reverse() } else { list }, List::limit).await?;
@@ -96,15 +97,15 @@ async fn item_lines(group: Group, mut items: Vec<Scanned>, with_values: bool) ->
         // Some may have been deleted since they were listed.
         items.retain(|item| item.found.is_some());
     }
-    Ok(items.iter().map(|item| format!("{}\n", item_as_json(group.name(), item))).collect())
+    Ok(items.iter().map(|item| format!("{}\n", listed_as_json(Some(group.name()), item))).collect())
 }
 
-fn last_line(next: Option<String>) -> String {
+pub(super) fn last_line(next: Option<String>) -> String {
     format!("{}\n", json!({"next": next}))
 }
 
 /// Sends lines up to the first error, `at_once` together if they are ready. An error before the first line has a status of its own.
-async fn respond(
+pub(super) async fn respond(
     lines: impl Stream<Item = Result<String, Error>> + Send + 'static,
     at_once: usize,
     session: Arc<ClusterConnection>,

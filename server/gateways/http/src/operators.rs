@@ -4,6 +4,7 @@
 pub(super) mod autopilot;
 pub(super) mod bucket_settings;
 mod fields;
+pub(super) mod indexes;
 pub(super) mod load;
 pub(super) mod users;
 

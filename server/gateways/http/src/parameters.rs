@@ -52,8 +52,10 @@ pub(super) struct Parameters {
     pub(super) confirm: Option<String>,
     pub(super) is_sibling: bool,
     pub(super) prefix: Bytes,
-    pub(super) start: Bytes,
-    pub(super) end: Bytes,
+    /// The values of an index's first fields. Only this parameter may be repeated.
+    pub(super) equal: Vec<String>,
+    pub(super) start: Option<Bytes>,
+    pub(super) end: Option<Bytes>,
     pub(super) reverse: bool,
     pub(super) values: bool,
     pub(super) groups: bool,
@@ -90,7 +92,7 @@ impl Parameters {
                     "{name}: no such parameter (supported here: {known}); nothing was done"
                 )));
             };
-            if values.insert(name, value).is_some_and(|earlier| earlier != value) {
+            if *name != "equal" && values.insert(name, value).is_some_and(|earlier| earlier != value) {
                 return Err(Problem::invalid(format!("{name}: given twice with different values; nothing was done")));
             }
             read.set(name, value).map_err(|why| Problem::invalid(format!("{name}: {why}; nothing was done")))?;
@@ -151,8 +153,9 @@ impl Parameters {
             "confirm" => self.confirm = Some(text.to_owned()),
             "as_sibling" => self.is_sibling = truth(text)?,
             "prefix" => self.prefix = bytes,
-            "start" => self.start = bytes,
-            "end" => self.end = bytes,
+            "equal" => self.equal.push(text.to_owned()),
+            "start" => self.start = Some(bytes),
+            "end" => self.end = Some(bytes),
             "reverse" => self.reverse = truth(text)?,
             "values" => self.values = truth(text)?,
             "groups" => self.groups = truth(text)?,
@@ -271,7 +274,7 @@ fn decode(part: &str) -> Bytes {
     percent_decode_str(part).collect::<Vec<u8>>().into()
 }
 
-fn text(part: &str) -> Result<String, Problem> {
+pub(super) fn text(part: &str) -> Result<String, Problem> {
     let text = String::from_utf8(percent_decode_str(part).collect());
     text.map_err(|_| Problem::invalid("the URL has a percent-encoded part that is not valid UTF-8; nothing was done"))
 }

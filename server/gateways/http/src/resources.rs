@@ -39,7 +39,7 @@ impl Resource {
         let rest = Scope::of(path)?.rest;
         let resource = Self::ALL.into_iter().find(|resource| rest.starts_with(resource.collection()));
         // A bucket name that contains a slash gets the error for an invalid key path, not for an unknown route.
-        resource.or_else(|| rest.contains("/keys/").then_some(Self::Key))
+        resource.or_else(|| (rest.contains("/keys/") && !rest.starts_with("indexes/")).then_some(Self::Key))
     }
 
     /// Returns the route template, as it appears in `openapi.json` and in traces.

@@ -26,7 +26,9 @@ use super::{
     changes, console,
     deadline::Deadline,
     groups::{self, GroupCall},
-    health, keys, listing,
+    health,
+    indexes::{self, IndexPath},
+    keys, listing,
     memory::{ConnectionMemory, responses_exhausted},
     metrics,
     operators::{self, autopilot, bucket_settings, load, users},
@@ -80,6 +82,13 @@ fn routes() -> Vec<Route> {
         ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/rank", get(groups::serve)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/count", get(groups::serve)),
         ("post", "/v1/buckets/{bucket}/groups/{group}/ranking/clear", post(groups::serve)),
+        ("get", "/v1/buckets/{bucket}/indexes", get(operators::indexes::list)),
+        ("put", "/v1/buckets/{bucket}/indexes/{index}", put(operators::indexes::add)),
+        ("delete", "/v1/buckets/{bucket}/indexes/{index}", delete(operators::indexes::remove)),
+        ("get", "/v1/buckets/{bucket}/indexes/{index}/keys", get(indexes::list)),
+        ("get", "/v1/buckets/{bucket}/indexes/{index}/count", get(indexes::count)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/indexes/{index}/keys", get(indexes::list)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/indexes/{index}/count", get(indexes::count)),
         ("get", "/v1/buckets", get(operators::buckets)),
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
         ("put", "/v1/buckets/{bucket}", put(bucket_settings::ensure)),
@@ -293,9 +302,9 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
         let is_whole = response.body().size_hint().exact().is_some();
         return Ok(if is_whole { response } else { response.map(|lines| relay(connection, token, bucket, lines)) });
     }
-    if let Some(call) = GroupCall::of(path) {
+    if let Some(roles) = required_roles(path) {
         let bucket = Scope::routed(uri)?.bucket()?;
-        call.roles().iter().try_for_each(|role| caller.check(token.as_bytes(), *role, &bucket))?;
+        roles.iter().try_for_each(|role| caller.check(token.as_bytes(), *role, &bucket))?;
         caller.count_request(token.as_bytes())?;
     }
     if changes_without_body(method, path) && has_route(connection, head).await {
@@ -321,6 +330,14 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
     }
     // What has changed something is answered in any case.
     if is_read { count(connection, head, response).await } else { Ok(response) }
+}
+
+/// The roles that a request needs in its bucket, if it reads or deletes many keys and has a single answer.
+fn required_roles(path: &str) -> Option<&'static [Role]> {
+    match IndexPath::of(path) {
+        Some(index) if index.rest == "count" => Some(&[Role::Read]),
+        Some(_) | None => GroupCall::of(path).map(GroupCall::roles),
+    }
 }
 
 /// Answers a request that may change something, unless it is late.
@@ -358,7 +375,10 @@ async fn has_route(connection: &Connection, head: &Parts) -> bool {
 
 /// The path of a list or a watch.
 fn streamed(path: &str) -> Option<Scope<'_>> {
-    Scope::of(path).filter(|scope| matches!(scope.rest, "keys" | "changes" | "feed"))
+    match IndexPath::of(path) {
+        Some(index) => (index.rest == "keys").then_some(index.scope),
+        None => Scope::of(path).filter(|scope| matches!(scope.rest, "keys" | "changes" | "feed")),
+    }
 }
 
 /// Counts a complete response until it is sent. Over HTTP/2 it does not wait for memory: hundreds could wait on one connection.
