@@ -3,6 +3,7 @@
 
 use dynamo::{
     custody::{Custody, FALLBACKS_DEFAULT, SETTING_FALLBACKS},
+    index::{self, Catalog},
     maintenance::SETTING_MAX_RATE,
     operation::{ErrorCode, Failure},
     reap::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER},
@@ -16,6 +17,9 @@ use crate::units::{DURATION_MS_MAX, bytes, duration};
 /// Minimum value of `repair.max_rate`, in bytes per second. Repair must be able to finish, and a lower rate most likely
 /// means that the unit was left out.
 const MAX_RATE_MIN: u64 = 1_000_000;
+
+/// The beginning of the names of index definitions in a backup. The bucket, a slash and the index's name follow.
+const SAVED_INDEXES: &str = "index.";
 
 const DEFINITIONS: &[Definition] = &[
     Definition {
@@ -121,8 +125,14 @@ struct Definition {
     safe_minimum: (u64, &'static str),
 }
 
-/// The stored values of the settings that a backup holds, by name.
+/// The values of the settings that a backup holds, by name. Index definitions are in JSON, and others as they are stored.
 pub type Saved = std::collections::BTreeMap<String, String>;
+
+#[derive(Serialize, Deserialize)]
+struct SavedIndex {
+    fields: Vec<String>,
+    is_grouped: bool,
+}
 
 /// What operators have chosen, in the order in which a restore sets it. All other entries describe one particular ring.
 pub fn saved_names() -> impl Iterator<Item = &'static str> {
@@ -134,7 +144,23 @@ pub fn saved_names() -> impl Iterator<Item = &'static str> {
 }
 
 pub fn saved(settings: &Settings) -> Saved {
-    saved_names().filter_map(|name| Some((name.to_owned(), crate::backup::text_of(settings, name)?))).collect()
+    let chosen = saved_names().filter_map(|name| Some((name.to_owned(), crate::backup::text_of(settings, name)?)));
+    let catalog = Catalog::of(settings);
+    let indexes = catalog.iter().map(|index| {
+        let saved = SavedIndex { fields: index.fields.clone(), is_grouped: index.is_grouped };
+        (format!("{SAVED_INDEXES}{}/{}", index.bucket, index.name), serde_json::json!(saved).to_string())
+    });
+    chosen.chain(indexes).collect()
+}
+
+/// The index definitions in a backup's settings, or `None` if one is malformed.
+pub fn saved_indexes(saved: &Saved) -> Option<Vec<index::Definition>> {
+    let parse = |(names, json): (&str, &String)| {
+        let (bucket, name) = names.split_once('/')?;
+        let SavedIndex { fields, is_grouped } = serde_json::from_str(json).ok()?;
+        Some(index::Definition { bucket: bucket.to_owned(), name: name.to_owned(), fields, is_grouped })
+    };
+    saved.iter().filter_map(|(name, json)| Some((name.strip_prefix(SAVED_INDEXES)?, json))).map(parse).collect()
 }
 
 /// Formats a value for display.

@@ -14,6 +14,7 @@ use control::ClusterState;
 use dynamo::{
     access::{AccessTable, Role},
     ident::StoreKey,
+    index::{Catalog, Definition},
     operation::{ErrorCode, Failure},
     record,
     region_role::SETTING_TAKEOVERS,
@@ -26,7 +27,7 @@ use reports::{
         SETTING_PROGRESS, SETTING_RESTORED, SETTING_RESTORING, drops, lineages, record_drop, text_of,
     },
     names::list,
-    settings::{Saved, saved, saved_names},
+    settings::{Saved, saved, saved_indexes, saved_names},
 };
 use schema::convert::{ExportPage, ExportRequest};
 use server::{
@@ -248,6 +249,7 @@ impl Admin {
         self.check_restoring(&backup.id).await?;
         let table = STANDARD.decode(users).ok().and_then(|bytes| AccessTable::decode(&bytes).ok());
         let (table, access) = (table.ok_or_else(|| invalid("the users are malformed"))?, Arc::clone(&node.access));
+        let indexes = saved_indexes(&settings).ok_or_else(|| invalid("the index definitions are malformed"))?;
         self.audit(Some(format!("finish restoring backup {:?}", backup.id)));
         unblocked(move || access.restore(&table)).await?;
         // A node that admitted clients before it had the users would be open to everyone.
@@ -260,6 +262,7 @@ impl Admin {
                 self.set(name, value).await?;
             }
         }
+        self.restore_indexes(indexes).await?;
         self.set(SETTING_RESTORED, wall_ms().max(backup.finished_ms).to_string()).await?;
         self.set(SETTING_LINEAGE, backup.cluster.clone()).await?;
         self.remember(backup).await?;
@@ -268,6 +271,21 @@ impl Admin {
         self.set(SETTING_PROGRESS, "").await?;
         self.spread_settings().await;
         Ok(())
+    }
+
+    /// Defines a backup's indexes, which every node then builds. Those that the cluster already has take precedence.
+    async fn restore_indexes(&self, indexes: Vec<Definition>) -> Result<(), Failure> {
+        let membership = Arc::clone(&self.driver.node.membership);
+        let define = move || {
+            membership.edit_settings(None, |settings| {
+                for index in indexes {
+                    if Catalog::of(settings).check_addition(&index).is_ok() {
+                        index.store(settings, wall_ms(), membership.id);
+                    }
+                }
+            })
+        };
+        unblocked(define).await.map(drop)
     }
 
     /// Stores a step of a restore on every member.
