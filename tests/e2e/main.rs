@@ -13,6 +13,7 @@ mod cli {
     mod dump;
     mod files;
     mod groups;
+    mod indexes;
     mod kv;
     pub(crate) mod local;
     mod lock;
@@ -30,6 +31,7 @@ mod cli {
 mod consistency {
     mod data_types;
     mod groups;
+    mod indexes;
     mod rankings;
     mod reaped_sessions;
     mod retries;
