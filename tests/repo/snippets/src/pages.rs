@@ -12,6 +12,8 @@ pub const RUNNABLE: &[&str] = &[
     "docs/guides/cookbook.md",
     "docs/guides/data-types.md",
     "docs/guides/testing.md",
+    "docs/guides/indexes.md",
+    "docs/guides/from-dynamodb.md",
 ];
 
 pub fn root() -> PathBuf {
