@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, Bytes};
 use quorate::{
-    Consistency, Context, Error, Level, Segment,
+    Consistency, Context, Error, IndexOptions, Level, Segment,
     bridge::{
-        self, AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, PutEntry, Request,
+        self, AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, IndexCall, ListOptions, PutEntry, Request,
         ScanOptions, WatchOptions,
     },
     types::{Edit, Kind},
@@ -167,7 +167,7 @@ fn edit(rest: &mut Bytes) -> Result<Edit, Malformed> {
     })
 }
 
-fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>, options: [Option<String>; 5]) -> RequestKind {
+fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>, options: [Option<String>; 6]) -> RequestKind {
     let rule = conflict_rule.as_deref().map(bridge::parse_conflict_rule).transpose();
     match rule.and_then(|rule| BucketCall::ensure(rule, level, options)) {
         Ok(call) => RequestKind::Call(Request::Bucket(call)),

@@ -14,10 +14,11 @@ import { Format } from './format.js';
 import { Absent, Found, readStored } from './found.js';
 import type { Scanned, Stored } from './found.js';
 import { Kind, Opcode } from './generated/codes.js';
+import { Index, type IndexInfo, readIndexes } from './indexes.js';
 import type { Json } from './json.js';
 import { acquire } from './lock.js';
 import type { Lock } from './lock.js';
-import { checkedSignal, integer, itemCount, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wrongType } from './options.js';
+import { checkedSignal, integer, itemCount, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wellFormed, wrongType } from './options.js';
 import type {
   BatchOptions,
   BucketOptions,
@@ -31,6 +32,7 @@ import type {
   HandleOptions,
   IncrementOptions,
   Input,
+  IterateOptions,
   Key,
   ListOptions,
   LockOptions,
@@ -42,12 +44,13 @@ import type {
   TrimOptions,
   UpdateOptions,
   Value,
+  WaitOptions,
   WatchOptions,
   WriteOptions,
 } from './options.js';
 import { openPages } from './change-stream.js';
 import { FeedEvent, Feed, type AnyFeedEvent, type FeedOptions } from './feed.js';
-import { readPage, withCursor } from './page.js';
+import { itemsOfPages, readPage, withCursor } from './page.js';
 import type { Page, ScannedValue, ScanPosition } from './page.js';
 import { Ranking } from './ranking.js';
 import { readCount, readValues } from './reply.js';
@@ -479,6 +482,21 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     return new Group(this.bridge, { ...defaults, ...expiry, group }, format.in(this.name, group));
   }
 
+  /** Returns a handle to one of the bucket's `indexes`; see `ensureBucket`. It also covers the items of groups. */
+  index(name: string): Index<T> {
+    return new Index(this, name);
+  }
+
+  /** Lists this bucket's indexes and group indexes by name, with the progress of their builds. */
+  indexes(options?: WaitOptions): Promise<IndexInfo[]> {
+    return ask(this, Opcode.Indexes, names.WAIT_OPTIONS, options, readIndexes, () => []);
+  }
+
+  /** Drops an index or a group index, and keeps the values. Needs the `owner` permission. */
+  async dropIndex(name: string, options?: WaitOptions): Promise<void> {
+    await ask(this, Opcode.DropIndex, names.WAIT_OPTIONS, options, readValues, () => [wellFormed('index', name)]);
+  }
+
   /** Reads this bucket's change feed, including the items of its groups. Enable the feed with `ensureBucket`. */
   changes(options?: FeedOptions): Feed<T> {
     if (typeof options === 'string') {
@@ -562,6 +580,21 @@ export class Group<T = Buffer> extends Keyspace<T> {
       const { prefix, after, limit } = rangeOf(options);
       return [prefix, textOf('start', options?.start ?? ''), textOf('end', options?.end ?? ''), after, limit, reverse, values];
     });
+  }
+
+  /** Iterates over the items of all pages of `list`, with their values. The timeout applies to each page. */
+  iterate(options: IterateOptions & { readonly values: true }): AsyncGenerator<ScannedValue<T>, void, void>;
+  /** Iterates over the items of all pages of `list`. The timeout applies to each page. */
+  iterate(options?: IterateOptions): AsyncGenerator<Scanned<T>, void, void>;
+  iterate(options?: IterateOptions): AsyncGenerator<Scanned<T>, void, void> {
+    names.ITERATE_OPTIONS.check(options);
+    const { pageSize: limit, ...range } = options ?? {};
+    return itemsOfPages((after) => this.list({ ...range, limit, after }));
+  }
+
+  /** Returns a handle that queries this group's items with one of the bucket's `groupIndexes`. */
+  index(name: string): Index<T> {
+    return new Index(this, name);
   }
 
   /** Counts the items, at a cost in proportion to their number. The timeout applies to each page. */

@@ -12,6 +12,7 @@ import { flag, text } from './client-options.js';
 import type { Scanned } from './found.js';
 import { Kind, Opcode } from './generated/codes.js';
 import { nativeOptions } from './generated/options.js';
+import { specsOf } from './indexes.js';
 import { listen, unlisten } from './log.js';
 import type { LogRecord } from './log.js';
 import { orThrow } from './native.js';
@@ -186,6 +187,7 @@ export class Client extends Bucket {
   async ensureBucket<T>(name: string, options: EnsureBucketOptions<T> = {}): Promise<Bucket<T>> {
     ENSURE_BUCKET_OPTIONS.check(options);
     const bucket = new Bucket(this.bridge, name, options);
+    const specs = specsOf(options, bucket.format.codec);
     const names = ['conflictRule', 'whenFull', 'compression', 'feed'] as const;
     const [rule, whenFull, compression, feed] = names.map((key) => (options[key] === undefined ? undefined : text(key, options[key])));
     const maxBytes = options.maxBytes === undefined ? undefined : String(options.maxBytes);
@@ -193,7 +195,7 @@ export class Client extends Bucket {
     const protection = options.deletionProtection?.toString();
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
-    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed, protection], readValues, options.signal);
+    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule, maxBytes, whenFull, compression, feed, protection, specs], readValues, options.signal);
     // The bucket has this level now. On the handle, it would turn off a client's `each_quorum`.
     return options.level === 'quorum' ? new Bucket(this.bridge, name, { ...options, level: undefined }) : bucket;
   }

@@ -36,6 +36,7 @@ export function json<T = Json>(parse?: (value: unknown) => T, options?: JsonOpti
     throw wrongType('numbers', "'decimal' or 'float'", options?.numbers);
   }
   return {
+    storesJson: true,
     encode: stringifyJson,
     decode(data) {
       const value = parseJson(text.decode(data), options);

@@ -29,6 +29,8 @@ export { Absent, Found, Sibling, Stored } from './found.js';
 export { DELETE, UNCHANGED, Updated } from './updated.js';
 export type { UpdateAction } from './updated.js';
 export type { Receipt, Scanned } from './found.js';
+export { Index } from './indexes.js';
+export type { FieldValue, IndexInfo, IndexIterateOptions, IndexListOptions, IndexRange } from './indexes.js';
 export type { Json, JsonOptions } from './json.js';
 export { Lock } from './lock.js';
 export type { LogRecord } from './log.js';

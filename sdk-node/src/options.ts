@@ -23,6 +23,8 @@ export interface Codec<T> {
   encode(value: T): Value;
   /** Whatever this throws becomes the `cause` of a `DecodeError`. */
   decode(data: Buffer): T;
+  /** Whether values are stored as JSON, which secondary indexes need. */
+  readonly storesJson?: boolean | undefined;
 }
 
 /** What a bucket does with concurrent writes. */
@@ -213,6 +215,15 @@ export interface ListOptions extends ReadOptions {
   readonly values?: boolean | undefined;
 }
 
+/** The option of iterators over all pages. */
+export interface Paging {
+  /** The number of items to read at a time. The default is 100, and no page has more than 1,000. */
+  readonly pageSize?: number | undefined;
+}
+
+/** Options for `group.iterate`. */
+export interface IterateOptions extends Omit<ListOptions, 'limit' | 'after'>, Paging {}
+
 /** Options for `watch`. */
 export interface WatchOptions {
   /** Restricts the watch to keys with this prefix. */
@@ -263,6 +274,9 @@ export interface GroupExpiry {
   readonly expiresAt?: Date | undefined;
 }
 
+/** The fields of each index, by its name. Dots name nested fields. */
+export type IndexFields = Readonly<Record<string, readonly string[]>>;
+
 /** Options for `ensureBucket`. Those declared here and `level` are stored in the cluster; the rest are the handle's defaults. */
 export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   /** The conflict rule that the bucket must have. A new bucket gets `siblings` by default. */
@@ -277,6 +291,10 @@ export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
   readonly feed?: string | undefined;
   /** Whether the bucket refuses to be emptied or dropped. */
   readonly deletionProtection?: boolean | undefined;
+  /** Secondary indexes, which need JSON values. The call adds those that are missing, waits for their builds, and drops none. */
+  readonly indexes?: IndexFields | undefined;
+  /** Like `indexes`, for queries within a group. */
+  readonly groupIndexes?: IndexFields | undefined;
   /** Cancels the call. The bucket may still be created. */
   readonly signal?: AbortSignal | undefined;
 }

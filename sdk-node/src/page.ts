@@ -1,4 +1,4 @@
-/** Decodes the pages of scans, watches and groups. */
+/** Decodes the pages of scans, watches, groups and indexes. */
 
 import type { Bridge } from './bridge.js';
 import type { Content } from './content.js';
@@ -7,9 +7,9 @@ import { Found, type Scanned } from './found.js';
 import { native } from './native.js';
 import type { Reply } from './reply.js';
 
-/** Consecutive items of a group. */
+/** Consecutive items of a group, or matches of an index query. */
 export interface Page<T = Buffer, Item = Scanned<T>> {
-  /** The items, with their sort keys in `key`. Only `next` says whether a page is the last, which may be empty. */
+  /** The items. A group's have their sort keys in `key`. Only `next` says whether a page is the last, which may be empty. */
   readonly items: Item[];
   /** The token to pass as `after` for the next page, or `null` on the last page. It works in every language. */
   readonly next: string | null;
@@ -55,6 +55,18 @@ export function readPage<T>(reply: Reply, bridge: Bridge, format: Format<T>): Pa
     return found === undefined ? named : Object.defineProperty(named, 'content', CONTENT);
   });
   return { items, next: reply.text() ?? null };
+}
+
+/** @internal */
+export async function* itemsOfPages<Item>(
+  list: (after: string | null) => Promise<Page<unknown, Item>>,
+): AsyncGenerator<Item, void, void> {
+  let after: string | null = null;
+  do {
+    const page: Page<unknown, Item> = await list(after);
+    yield* page.items;
+    after = page.next;
+  } while (after !== null);
 }
 
 /** @internal */

@@ -53,6 +53,7 @@ function isData(value: object): boolean {
 }
 
 const CALL = 'level r w n timeoutMs signal session';
+const INDEX_RANGE = 'equal start end level timeoutMs signal';
 const HANDLE = 'level r w timeoutMs ttlMs traceparent session maxStalenessMs';
 const BUCKET = `${HANDLE} codec resolver`;
 
@@ -74,6 +75,10 @@ export const MAP_CHANGES = new OptionNames('put increment remove', true);
 export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeoutMs signal');
 export const SCAN_OPTIONS = new OptionNames(`${CALL} values prefix segment after limit`);
 export const LIST_OPTIONS = new OptionNames(`${CALL} values prefix start end after limit reverse`);
+export const ITERATE_OPTIONS = new OptionNames(`${CALL} values prefix start end pageSize reverse`);
+export const INDEX_LIST_OPTIONS = new OptionNames(`${INDEX_RANGE} after limit reverse`);
+export const INDEX_ITERATE_OPTIONS = new OptionNames(`${INDEX_RANGE} pageSize reverse`);
+export const INDEX_COUNT_OPTIONS = new OptionNames(INDEX_RANGE);
 export const GROUP_OPTIONS = new OptionNames(CALL, true);
 export const TRIM_OPTIONS = new OptionNames(`${CALL} keepLast`, true);
 export const TOP_OPTIONS = new OptionNames(`${CALL} after bigint numbers`);
@@ -83,6 +88,6 @@ export const BUCKET_OPTIONS = new OptionNames(BUCKET);
 export const HANDLE_OPTIONS = new OptionNames(HANDLE);
 export const GROUP_HANDLE_OPTIONS = new OptionNames(`${BUCKET} expiresAt`);
 export const ENSURE_BUCKET_OPTIONS = new OptionNames(
-  `${BUCKET} conflictRule maxBytes whenFull compression feed deletionProtection signal`,
+  `${BUCKET} conflictRule maxBytes whenFull compression feed deletionProtection indexes groupIndexes signal`,
 );
 export const CLIENT_OPTIONS = new OptionNames(CLIENT_OPTION_NAMES);

@@ -129,6 +129,11 @@ pub(crate) fn text(text: &Bound<'_, PyAny>, what: &str) -> PyResult<String> {
     Ok(text.to_str()?.to_owned())
 }
 
+/// Converts an iterable of strings.
+pub(crate) fn texts(texts: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<String>> {
+    texts.try_iter()?.map(|item| text(&item?, what)).collect()
+}
+
 /// Converts a replica count. 0 means the consistency level's count.
 pub(crate) fn replicas(count: Optional<'_, '_>, what: &str) -> PyResult<u8> {
     let Some(count) = count else { return Ok(0) };

@@ -6,9 +6,12 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, pyclass, pymethods};
-use quorate::bridge::{
-    AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, ListOptions, LockCall, PutEntry, Request,
-    ScanOptions, WatchOptions,
+use quorate::{
+    IndexOptions,
+    bridge::{
+        AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, IndexCall, ListOptions, LockCall, PutEntry,
+        Request, ScanOptions, WatchOptions,
+    },
 };
 
 use crate::{

@@ -43,6 +43,7 @@ def test_both_clients_have_the_same_methods_with_the_same_parameters() -> None:
         (quorate.Client, quorate.AsyncClient),
         (quorate.Lock, quorate.AsyncLock),
         (quorate.Group, quorate.AsyncGroup),
+        (quorate.Index, quorate.AsyncIndex),
     ]:
         names = {name for name in dir(waits) if not name.startswith("_")}
         assert names == {name for name in dir(gives) if not name.startswith("_")} - {"aclose"}

@@ -41,6 +41,7 @@ mod call;
 mod dispatch;
 mod events;
 mod groups;
+mod indexes;
 pub mod json;
 pub mod log;
 mod outbox;
@@ -75,6 +76,7 @@ pub use adapters::AdapterCall;
 pub use buckets::BucketCall;
 pub use call::{Ticket, connect};
 pub use groups::GroupCall;
+pub use indexes::IndexCall;
 pub use outbox::Outbox;
 pub use pages::{ScanOptions, ScanPages, WatchOptions, cursor};
 pub use request::{LockCall, Request};
@@ -147,7 +149,7 @@ pub enum Answer {
     Updated(Option<Updated>),
     /// The result of [`Request::ScanPage`], where an empty page marks the end of a scan.
     Page(Vec<Scanned>),
-    /// The result of [`Request::List`].
+    /// The result of [`Request::List`] or [`IndexCall::Page`].
     List(Page),
     /// The result of [`Request::Explain`].
     Explanation(Box<Explanation>),

@@ -120,9 +120,24 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions) -> Result<Req
             let (limit, after,) = (count(rest)?, string(rest)?,);
             RequestKind::from(Request::Group(GroupCall::Top(limit, after)))
         }
+        Opcode::IndexPage => {
+            let (name, equal, start, end, after, limit, reverse,) = (string(rest)?, list(rest, string)?, list(rest, string)?.pop(), list(rest, string)?.pop(), string(rest)?, list(rest, count)?.pop(), count(rest)? != 0,);
+            RequestKind::from(Request::Index(IndexCall::Page(name, IndexOptions { equal, start, end, after, limit, reverse })))
+        }
+        Opcode::IndexCount => {
+            let (name, equal, start, end,) = (string(rest)?, list(rest, string)?, list(rest, string)?.pop(), list(rest, string)?.pop(),);
+            RequestKind::from(Request::Index(IndexCall::Count(name, IndexOptions { equal, start, end, ..IndexOptions::default() })))
+        }
+        Opcode::Indexes => {
+            RequestKind::from(Request::Index(IndexCall::List))
+        }
+        Opcode::DropIndex => {
+            let (name,) = (string(rest)?,);
+            RequestKind::from(Request::Index(IndexCall::Drop(name)))
+        }
         Opcode::EnsureBucket => {
-            let (conflict_rule, max_bytes, when_full, compression, feed, protection,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
-            RequestKind::from(ensure_bucket(conflict_rule, options.consistency.level, [max_bytes, when_full, compression, feed, protection]))
+            let (conflict_rule, max_bytes, when_full, compression, feed, protection, indexes,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);
+            RequestKind::from(ensure_bucket(conflict_rule, options.consistency.level, [max_bytes, when_full, compression, feed, protection, indexes]))
         }
         Opcode::ClaimBucket => {
             let (rule, format, prefix, max_bytes, when_full,) = (string(rest)?, list(rest, string)?.pop(), text(rest)?, list(rest, string)?.pop(), list(rest, string)?.pop(),);

@@ -34,7 +34,11 @@ export interface Arguments {
     [Opcode.RankingRank]: [member: string];
     [Opcode.RankingCount]: [];
     [Opcode.RankingTop]: [limit: number, after: Key];
-    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined, feed: string | undefined, protection: string | undefined];
+    [Opcode.IndexPage]: [name: string, equal: readonly string[], start: string | undefined, end: string | undefined, after: Key, limit: number | undefined, reverse: boolean];
+    [Opcode.IndexCount]: [name: string, equal: readonly string[], start: string | undefined, end: string | undefined];
+    [Opcode.Indexes]: [];
+    [Opcode.DropIndex]: [name: string];
+    [Opcode.EnsureBucket]: [conflict_rule: string | undefined, max_bytes: string | undefined, when_full: string | undefined, compression: string | undefined, feed: string | undefined, protection: string | undefined, indexes: string | undefined];
     [Opcode.ClaimBucket]: [rule: string, format: string | undefined, prefix: Key, max_bytes: string | undefined, when_full: string | undefined];
     [Opcode.ClearCache]: [format: string, prefix: Key];
     [Opcode.DiscardEntry]: [key: Key];
@@ -167,13 +171,34 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
         request.count(limit);
         request.text(after);
     },
-    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression, feed, protection]) {
+    [Opcode.IndexPage](request, [name, equal, start, end, after, limit, reverse]) {
+        request.text(name);
+        request.list(equal, (word) => request.text(word));
+        request.optional(start, (word) => request.text(word));
+        request.optional(end, (word) => request.text(word));
+        request.text(after);
+        request.optional(limit, (count) => request.count(count));
+        request.count(reverse ? 1 : 0);
+    },
+    [Opcode.IndexCount](request, [name, equal, start, end]) {
+        request.text(name);
+        request.list(equal, (word) => request.text(word));
+        request.optional(start, (word) => request.text(word));
+        request.optional(end, (word) => request.text(word));
+    },
+    [Opcode.Indexes]() {
+    },
+    [Opcode.DropIndex](request, [name]) {
+        request.text(name);
+    },
+    [Opcode.EnsureBucket](request, [conflict_rule, max_bytes, when_full, compression, feed, protection, indexes]) {
         request.optional(conflict_rule, (rule) => request.text(rule));
         request.optional(max_bytes, (word) => request.text(word));
         request.optional(when_full, (word) => request.text(word));
         request.optional(compression, (word) => request.text(word));
         request.optional(feed, (word) => request.text(word));
         request.optional(protection, (word) => request.text(word));
+        request.optional(indexes, (word) => request.text(word));
     },
     [Opcode.ClaimBucket](request, [rule, format, prefix, max_bytes, when_full]) {
         request.text(rule);

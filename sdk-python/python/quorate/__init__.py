@@ -21,6 +21,7 @@ from quorate._async.changes import AsyncFeed, AsyncWatch
 from quorate._async.client import AsyncClient
 from quorate._async.datatypes import AsyncCounter, AsyncMap, AsyncSet
 from quorate._async.group import AsyncGroup
+from quorate._async.indexes import AsyncIndex
 from quorate._async.lock import AsyncLock
 from quorate._async.ranking import AsyncRanking
 from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
@@ -30,9 +31,10 @@ from quorate._sync.changes import Feed, Watch
 from quorate._sync.client import Client
 from quorate._sync.datatypes import Counter, Map, Set
 from quorate._sync.group import Group
+from quorate._sync.indexes import Index
 from quorate._sync.lock import Lock
 from quorate._sync.ranking import Ranking
-from quorate._types import DELETE, UNCHANGED, AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver, UpdateAction
+from quorate._types import DELETE, UNCHANGED, AsyncMerge, ConflictRule, Data, Duration, FieldValue, Level, Merge, Resolver, UpdateAction
 from quorate.codecs import Codec
 from quorate.errors import (
     ClientClosedError,
@@ -54,7 +56,7 @@ from quorate.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
-from quorate.values import BucketInfo, Change, Explanation, FeedEvent, Node, NodeStats, Page, RankingPage, Receipt, Ring, Sibling, Stats
+from quorate.values import BucketInfo, Change, Explanation, FeedEvent, IndexInfo, Node, NodeStats, Page, RankingPage, Receipt, Ring, Sibling, Stats
 
 __all__ = [
     "Absent",
@@ -63,6 +65,7 @@ __all__ = [
     "AsyncFeed",
     "AsyncCounter",
     "AsyncGroup",
+    "AsyncIndex",
     "AsyncLock",
     "AsyncMap",
     "AsyncMerge",
@@ -87,10 +90,13 @@ __all__ = [
     "Explanation",
     "Feed",
     "FeedEvent",
+    "FieldValue",
     "ForbiddenError",
     "ForkedClientError",
     "Found",
     "Group",
+    "Index",
+    "IndexInfo",
     "InternalError",
     "InvalidRequestError",
     "Level",

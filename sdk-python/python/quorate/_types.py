@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
+from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar
 
@@ -24,8 +25,8 @@ else:
     EntriesOf = Mapping[str, T] | Iterable[tuple[Data, T]]
 
 __all__ = [
-    "AsyncMerge", "BucketDefaults", "Compression", "ConflictRule", "Data", "Duration", "Entries", "EntriesOf", "Level", "Merge",
-    "Resolver", "T", "WhenFull", "DELETE", "UNCHANGED", "UpdateAction",
+    "AsyncMerge", "BucketDefaults", "Compression", "ConflictRule", "Data", "Duration", "Entries", "EntriesOf", "FieldValue",
+    "IndexFields", "Level", "Merge", "Resolver", "T", "WhenFull", "DELETE", "UNCHANGED", "UpdateAction",
 ]
 
 Duration: TypeAlias = float | timedelta
@@ -39,6 +40,12 @@ WhenFull: TypeAlias = Literal["reject"] | Literal["evict"]
 
 Compression: TypeAlias = Literal["none"] | Literal["zstd"]
 """How nodes compress a bucket's records on disk."""
+
+FieldValue: TypeAlias = str | int | float | Decimal | bool | None
+"""A JSON scalar, with which an index query compares a field."""
+
+IndexFields: TypeAlias = Mapping[str, Sequence[str]]
+"""The fields of each index, by its name. Dots name nested fields."""
 
 Level: TypeAlias = Literal["one"] | Literal["available"] | Literal["quorum"] | Literal["atomic"] | Literal["each_quorum"] | Literal["all"]
 """The consistency level of a call, which determines how many replicas must respond."""

@@ -20,7 +20,10 @@ __all__ = ["Codec", "json", "model", "text"]
 
 
 class Codec[T](Protocol):
-    """Any object with these two methods is a codec."""
+    """Any object with these two methods is a codec.
+
+    To use a codec of your own with secondary indexes, store JSON and give it the attribute `stores_json = True`.
+    """
 
     def encode(self, value: T, /) -> Data:
         """Returns what to store. Equal values should give equal results."""
@@ -107,12 +110,13 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
         check_exact(data, value)
         return value
 
-    return _Functions(encode, decode if numbers == "float" else decode_exactly)
+    return _Functions(encode, decode if numbers == "float" else decode_exactly, stores_json=True)
 
 
 class _Functions[T]:
-    def __init__(self, encode: Callable[[T], Data], decode: Callable[[bytes], T]) -> None:
+    def __init__(self, encode: Callable[[T], Data], decode: Callable[[bytes], T], *, stores_json: bool) -> None:
         self._encode, self._decode = encode, decode
+        self.stores_json = stores_json
 
     def encode(self, value: T, /) -> Data:
         return self._encode(value)
@@ -123,7 +127,8 @@ class _Functions[T]:
 
 class _Json(_Functions[Any]):
     def __init__(self, numbers: _json.Numbers | None = None) -> None:
-        super().__init__(_json.dumps_exactly if numbers == "decimal" else _json.dumps, _json.reader(numbers))
+        encode = _json.dumps_exactly if numbers == "decimal" else _json.dumps
+        super().__init__(encode, _json.reader(numbers), stores_json=True)
 
     def __call__(self, *, numbers: _json.Numbers | None = None) -> Codec[Any]:
         """Returns a JSON codec that reads every number with a fraction or an exponent as a `Decimal` or a `float`."""
@@ -140,7 +145,7 @@ def _checked_text(value: object) -> str:
     return value
 
 
-text: Codec[str] = _Functions[str](_checked_text, bytes.decode)
+text: Codec[str] = _Functions[str](_checked_text, bytes.decode, stores_json=False)
 """Stores `str` as UTF-8."""
 
 json: _Json = _Json()

@@ -12,7 +12,7 @@ from quorate._types import Compression, ConflictRule, Level, T, WhenFull
 if TYPE_CHECKING:
     from quorate._native import Found, Scanned
 
-__all__ = ["BucketInfo", "Change", "Explanation", "FeedEvent", "Node", "NodeStats", "Page", "RankingPage", "Receipt", "Ring", "Sibling", "Stats"]
+__all__ = ["BucketInfo", "Change", "Explanation", "FeedEvent", "IndexInfo", "Node", "NodeStats", "Page", "RankingPage", "Receipt", "Ring", "Sibling", "Stats"]
 
 _CLOCK_COUNTER_BITS = 16
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -129,7 +129,7 @@ class FeedEvent(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """Consecutive items of a group."""
+    """Consecutive items of a group, or matches of an index query."""
 
     items: Sequence[Scanned[T]]
     """The items. Only `next` says whether a page is the last, and the last one may be empty."""
@@ -170,6 +170,20 @@ class BucketInfo:
     """What the bucket does at its quota."""
     compression: Compression = "none"
     """How nodes compress its records."""
+
+
+@dataclass(frozen=True, slots=True)
+class IndexInfo:
+    """A secondary index and the state of its build."""
+
+    name: str
+    fields: tuple[str, ...]
+    is_grouped: bool
+    """Whether it is queried within a group."""
+    is_ready: bool
+    """Whether it is built."""
+    progress: float
+    """The progress of the slowest node's build, from 0 to 1."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -476,7 +476,76 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, feed, protection, /))]
+            #[pyo3(signature = (name, equal, start, end, after, limit, reverse, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn index_page<'py>(
+                this: &Bound<'py, Self>,
+                name: &str,
+                equal: &Bound<'py, PyAny>,
+                start: Optional<'_, 'py>,
+                end: Optional<'_, 'py>,
+                after: Optional<'_, 'py>,
+                limit: &Bound<'py, PyAny>,
+                reverse: bool,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, None, None, None, timeout)?;
+                let name = name.to_owned();
+                let equal = argument::texts(equal, "equal")?;
+                let start = start.map(|word| argument::text(word, "start")).transpose()?;
+                let end = end.map(|word| argument::text(word, "end")).transpose()?;
+                let after = argument::text_or_empty(after, "after")?;
+                let limit = Some(argument::size(limit, "limit")?);
+                let request = Request::Index(IndexCall::Page(name, IndexOptions { equal, start, end, after, limit, reverse }));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (name, equal, start, end, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn index_count<'py>(
+                this: &Bound<'py, Self>,
+                name: &str,
+                equal: &Bound<'py, PyAny>,
+                start: Optional<'_, 'py>,
+                end: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, None, None, None, timeout)?;
+                let name = name.to_owned();
+                let equal = argument::texts(equal, "equal")?;
+                let start = start.map(|word| argument::text(word, "start")).transpose()?;
+                let end = end.map(|word| argument::text(word, "end")).transpose()?;
+                let request = Request::Index(IndexCall::Count(name, IndexOptions { equal, start, end, ..IndexOptions::default() }));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn indexes<'py>(
+                this: &Bound<'py, Self>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(None, None, None, None, timeout)?;
+                let request = Request::Index(IndexCall::List);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (name, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn drop_index<'py>(
+                this: &Bound<'py, Self>,
+                name: &str,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(None, None, None, None, timeout)?;
+                let name = name.to_owned();
+                let request = Request::Index(IndexCall::Drop(name));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, feed, protection, indexes, /))]
             #[allow(clippy::too_many_arguments)]
             fn ensure_bucket<'py>(
                 this: &Bound<'py, Self>,
@@ -487,6 +556,7 @@ macro_rules! with_calls {
                 compression: Optional<'_, 'py>,
                 feed: Optional<'_, 'py>,
                 protection: Optional<'_, 'py>,
+                indexes: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(None, None, None, None, None)?;
                 let conflict_rule = conflict_rule.map(argument::conflict_rule).transpose()?;
@@ -496,7 +566,8 @@ macro_rules! with_calls {
                 let compression = compression.map(|word| argument::text(word, "compression")).transpose()?;
                 let feed = feed.map(|word| argument::text(word, "feed")).transpose()?;
                 let protection = protection.map(|word| argument::text(word, "protection")).transpose()?;
-                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression, feed, protection]).map_err(|cause| error::raised(this.py(), &cause))?);
+                let indexes = indexes.map(|word| argument::text(word, "indexes")).transpose()?;
+                let request = Request::Bucket(BucketCall::ensure(conflict_rule, level, [max_bytes, when_full, compression, feed, protection, indexes]).map_err(|cause| error::raised(this.py(), &cause))?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 

@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 
 use super::Answer;
 use crate::{
-    Bucket, BucketInfo, Client, Error,
+    Bucket, BucketInfo, Client, Error, IndexSpec,
     buckets::{self, Compression, OptionChange, Wanted, WhenFull},
     deadline,
 };
@@ -16,13 +16,13 @@ use crate::{
 /// A management call for the bucket that it is made on. Each is answered with [`Answer::Values`].
 ///
 /// These calls have no default time limit. A timeout in the call's options limits the whole call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BucketCall {
     /// [`Client::ensure_bucket`]: no values. Afterward, the binding creates the handle as usual.
     ///
     /// A conflict rule or level of `None` accepts any.
-    Ensure(Option<ConflictRule>, Option<Level>, OptionChange),
+    Ensure(Option<ConflictRule>, Option<Level>, OptionChange, Vec<IndexSpec>),
     /// [`Client::buckets`], on any bucket: one value, a JSON array of objects such as
     /// `{"name":"carts","conflict_rule":"last-writer-wins","level":"quorum","r":0,"w":0}`. `max_bytes`, `when_full` and
     /// `compression` are present unless they have their defaults.
@@ -34,20 +34,23 @@ pub enum BucketCall {
 }
 
 impl BucketCall {
-    /// Parses `max_bytes`, `when_full`, `compression`, `feed` and `deletion_protection` into [`Self::Ensure`].
+    /// Parses `max_bytes`, `when_full`, `compression`, `feed`, `deletion_protection` and a JSON array of
+    /// [`IndexSpec`]s into [`Self::Ensure`].
     pub fn ensure(
         rule: Option<ConflictRule>,
         level: Option<Level>,
-        options: [Option<String>; 5],
+        options: [Option<String>; 6],
     ) -> Result<Self, Error> {
-        let [max_bytes, when_full, compression, feed, protection] = options;
+        let [max_bytes, when_full, compression, feed, protection, indexes] = options;
+        let indexes = serde_json::from_str(indexes.as_deref().unwrap_or("[]"));
+        let indexes = indexes.map_err(|why| Error::invalid(format!("indexes: {why}")))?;
         let protection = protection.as_deref().map(str::parse::<bool>).transpose();
         let protection = protection.map_err(|_| Error::invalid("deletion_protection: expected true or false"))?;
         let feed_ms = feed.as_deref().map(buckets::parse_retention).transpose();
         let feed_ms = feed_ms.map_err(|why| Error::invalid(format!("feed: {why}")))?;
         let options = OptionChange::parse(max_bytes.as_deref(), when_full.as_deref(), compression.as_deref());
         let options = options.map_err(Error::invalid)?.with_feed(feed_ms).with_deletion_protection(protection);
-        Ok(Self::Ensure(rule, level, options))
+        Ok(Self::Ensure(rule, level, options, indexes))
     }
 
     pub(super) async fn run(self, bucket: Bucket, limit: Option<Duration>) -> Result<Answer, Error> {
@@ -55,10 +58,15 @@ impl BucketCall {
         let name = client.default_bucket().name();
         let until = deadline::after(limit.unwrap_or(Duration::MAX));
         client.ready().await?;
+        let writes = self != Self::List;
         let work = async {
             match self {
-                Self::Ensure(conflict_rule, level, options) => {
-                    buckets::ensure(&client, name, Wanted { conflict_rule, level, options }).await.map(|()| None)
+                Self::Ensure(conflict_rule, level, options, indexes) => {
+                    for index in &indexes {
+                        index.clone().in_bucket(name).check().map_err(Error::from_failure)?;
+                    }
+                    buckets::ensure(&client, name, Wanted { conflict_rule, level, options }).await?;
+                    client.ensure_indexes(indexes).await.map(|()| None)
                 }
                 Self::List => {
                     let listed = buckets::list(&client).await?;
@@ -68,7 +76,7 @@ impl BucketCall {
                 Self::Drop => buckets::remove(&client, name, |_, _| ()).await.map(|_| None),
             }
         };
-        let late = |_| Error::timeout("the call timed out; it is safe to repeat").with_doubt(self != Self::List);
+        let late = |_| Error::timeout("the call timed out; it is safe to repeat").with_doubt(writes);
         let value = timeout_at(until.into(), work).await.map_err(late)??;
         Ok(Answer::Values(value.into_iter().map(Into::into).collect()))
     }

@@ -156,6 +156,11 @@ impl Bucket {
                     work.run(bucket.consistency(consistency).timeout(defaults.timeout))
                 })
             }
+            Request::Index(work) => {
+                // A count takes any number of requests, each with its own deadline.
+                let bucket = self.clone().consistency(options.consistency).timeout(defaults.timeout);
+                tasks::begin(&call.of_several(Duration::MAX), move |_| work.run(bucket))
+            }
             Request::Ready => tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
                 bucket.handle().shared.ready(deadline).await.map(|()| Answer::Values(Vec::new()))
             }),

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures_util::{TryFutureExt, future::BoxFuture};
 
 use super::{
-    AdapterCall, Answer, BucketCall, DeleteEntry, GroupCall, ListOptions, LockHandle, PutEntry, ScanPages, Update,
+    AdapterCall, Answer, BucketCall, DeleteEntry, GroupCall, IndexCall, ListOptions, LockHandle, PutEntry, ScanPages,
+    Update,
 };
 use crate::{
     Error, Merged,
@@ -124,6 +125,8 @@ pub enum Request {
     Top(Bytes, usize),
     /// Count, trim or clear the group that the handle belongs to, or read it as a ranking.
     Group(GroupCall),
+    /// Query, list or drop secondary indexes.
+    Index(IndexCall),
     /// [`Ranking::set`](crate::Ranking::set) of a member, with a TTL that overrides the handle's: [`Answer::Stored`].
     SetScore(String, i64, Option<Duration>),
     /// Like `SetScore`, for [`Ranking::set_best`](crate::Ranking::set_best): [`Answer::Values`], with the result as

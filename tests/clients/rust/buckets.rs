@@ -141,7 +141,7 @@ fn buckets_are_compared_listed_emptied_and_dropped() {
         }
     };
     assert_eq!(call("carts", BucketCall::Drop), "");
-    assert_eq!(call("all", BucketCall::Ensure(None, Some(Level::All), Default::default())), "");
+    assert_eq!(call("all", BucketCall::Ensure(None, Some(Level::All), Default::default(), Vec::new())), "");
     assert_eq!(call("all", BucketCall::Empty), "0");
     let listed: serde_json::Value = serde_json::from_str(&call("any", BucketCall::List)).expect("JSON");
     assert_eq!(

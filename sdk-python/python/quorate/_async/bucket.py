@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from datetime import datetime
 
 from quorate import _native
 from quorate._async.changes import AsyncFeed
 from quorate._async.group import AsyncGroup
+from quorate._async.indexes import AsyncIndex
 from quorate._async.keyspace import AsyncKeyspace
 from quorate._async.ranking import AsyncRanking
 from quorate._native import Scanned
@@ -17,6 +19,7 @@ from quorate._types import (
     Level,
     T,
 )
+from quorate.values import IndexInfo
 
 
 class AsyncBucket(AsyncKeyspace[T]):
@@ -54,6 +57,26 @@ class AsyncBucket(AsyncKeyspace[T]):
         ['jam', 'tea']
         """
         return AsyncGroup(self._calls.group(name, expires_at))
+
+    def index(self, name: str) -> AsyncIndex[T]:
+        """Returns a handle to a secondary index, with this bucket's defaults and codec. It also covers groups' items.
+
+        >>> orders = await db.ensure_bucket("purchases", codec=quorate.codecs.json, indexes={"mine": ["user", "at"]})
+        >>> stored = await orders.put("order-1", {"user": "ann", "at": 17})
+        >>> page = await orders.index("mine").list("ann", reverse=True, limit=20)
+        >>> [item.key for item in page.items]
+        [b'order-1']
+        """
+        return AsyncIndex(self._calls, name)
+
+    async def indexes(self, *, timeout: Duration | None = None) -> list[IndexInfo]:
+        """Lists this bucket's indexes and group indexes by name, with the progress of their builds."""
+        (listed,) = await self._ended(self._calls.indexes(timeout))
+        return [IndexInfo(fields=tuple(each.pop("fields")), **each) for each in json.loads(listed)]
+
+    async def drop_index(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Drops an index or a group index, and keeps the values. It needs the `owner` permission."""
+        await self._ended(self._calls.drop_index(name, timeout))
 
     def changes(
         self,

@@ -9,6 +9,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
+from quorate import _indexes
 from quorate._async.bucket import AsyncBucket
 from quorate._async.changes import AsyncWatch
 from quorate._native import Scanned, Session
@@ -18,6 +19,7 @@ from quorate._types import (
     ConflictRule,
     Data,
     Duration,
+    IndexFields,
     Level,
     Resolver,
     WhenFull,
@@ -109,6 +111,8 @@ class AsyncClient(AsyncBucket[bytes]):
         compression: Compression | None = None,
         feed: Duration | str | None = None,
         deletion_protection: bool | None = None,
+        indexes: IndexFields | None = None,
+        group_indexes: IndexFields | None = None,
         resolver: Resolver | None = None,
         **defaults: Unpack[BucketDefaults],
     ) -> AsyncBucket[bytes]: ...
@@ -125,6 +129,8 @@ class AsyncClient(AsyncBucket[bytes]):
         compression: Compression | None = None,
         feed: Duration | str | None = None,
         deletion_protection: bool | None = None,
+        indexes: IndexFields | None = None,
+        group_indexes: IndexFields | None = None,
         resolver: Callable[[list[_V]], _V] | None = None,
         **defaults: Unpack[BucketDefaults],
     ) -> AsyncBucket[_V]: ...
@@ -139,6 +145,8 @@ class AsyncClient(AsyncBucket[bytes]):
         compression: Compression | None = None,
         feed: Duration | str | None = None,
         deletion_protection: bool | None = None,
+        indexes: IndexFields | None = None,
+        group_indexes: IndexFields | None = None,
         codec: Codec[Any] | None = None,
         resolver: Callable[[list[Any]], Any] | None = None,
         **defaults: Unpack[BucketDefaults],
@@ -156,15 +164,18 @@ class AsyncClient(AsyncBucket[bytes]):
         enables the change feed with that retention, and `"off"` disables it. With `deletion_protection=True`, nodes
         refuse to empty or drop the bucket.
 
+        `indexes` and `group_indexes` map the names of secondary indexes to their fields, and need JSON values; see
+        `index`. The call adds those that are missing and waits until they are built. It never drops one.
+
         >>> names = await db.ensure_bucket("strong", conflict_rule="strong")
         """
         bucket: AsyncBucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
+        specs = _indexes.specs(indexes, group_indexes, codec)
         size = None if max_bytes is None else str(max_bytes)
         retention = None if feed is None else str(feed.total_seconds() if isinstance(feed, timedelta) else feed)
         protection = None if deletion_protection is None else str(deletion_protection).lower()
-        await self._ended(
-            bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention, protection)
-        )
+        options = (size, when_full, compression, retention, protection)
+        await self._ended(bucket._calls.ensure_bucket(conflict_rule, level, *options, specs))
         # The bucket has this level now. On the handle, it would turn off a client's each_quorum.
         return self.bucket(name, codec=codec, resolver=resolver, **defaults) if level == "quorum" else bucket
 

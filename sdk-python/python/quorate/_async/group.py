@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+
+from quorate._async.indexes import AsyncIndex
 from quorate._async.keyspace import AsyncKeyspace
+from quorate._native import Scanned
 from quorate._types import (
     Data,
     Duration,
@@ -53,6 +57,34 @@ class AsyncGroup(AsyncKeyspace[T]):
         return await self._ended(
             self._calls.list_page(prefix, start, end, after, limit, reverse, values, level, r, timeout)
         )
+
+    async def iterate(
+        self,
+        *,
+        prefix: Data | None = None,
+        start: Data | None = None,
+        end: Data | None = None,
+        reverse: bool = False,
+        values: bool = False,
+        page_size: int = 100,
+        level: Level | None = None,
+        r: int | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[Scanned[T]]:
+        """Iterates over the items of all pages of `list`. `timeout` applies per page."""
+        after = None
+        while True:
+            page: Page[T] = await self._ended(
+                self._calls.list_page(prefix, start, end, after, page_size, reverse, values, level, r, timeout)
+            )
+            for item in page.items:
+                yield item
+            if (after := page.next) is None:
+                return
+
+    def index(self, name: str) -> AsyncIndex[T]:
+        """Returns a handle that queries this group's items with one of the bucket's `group_indexes`."""
+        return AsyncIndex(self._calls, name)
 
     async def count(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
         """Counts the items, at a cost in proportion to their number. `timeout` applies per page."""

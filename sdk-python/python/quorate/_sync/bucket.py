@@ -5,12 +5,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from datetime import datetime
 
 from quorate import _native
 from quorate._sync.changes import Feed
 from quorate._sync.group import Group
+from quorate._sync.indexes import Index
 from quorate._sync.keyspace import Keyspace
 from quorate._sync.ranking import Ranking
 from quorate._native import Scanned
@@ -20,6 +22,7 @@ from quorate._types import (
     Level,
     T,
 )
+from quorate.values import IndexInfo
 
 
 class Bucket(Keyspace[T]):
@@ -57,6 +60,26 @@ class Bucket(Keyspace[T]):
         ['jam', 'tea']
         """
         return Group(self._calls.group(name, expires_at))
+
+    def index(self, name: str) -> Index[T]:
+        """Returns a handle to a secondary index, with this bucket's defaults and codec. It also covers groups' items.
+
+        >>> orders = db.ensure_bucket("purchases", codec=quorate.codecs.json, indexes={"mine": ["user", "at"]})
+        >>> stored = orders.put("order-1", {"user": "ann", "at": 17})
+        >>> page = orders.index("mine").list("ann", reverse=True, limit=20)
+        >>> [item.key for item in page.items]
+        [b'order-1']
+        """
+        return Index(self._calls, name)
+
+    def indexes(self, *, timeout: Duration | None = None) -> list[IndexInfo]:
+        """Lists this bucket's indexes and group indexes by name, with the progress of their builds."""
+        (listed,) = self._calls.indexes(timeout)
+        return [IndexInfo(fields=tuple(each.pop("fields")), **each) for each in json.loads(listed)]
+
+    def drop_index(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Drops an index or a group index, and keeps the values. It needs the `owner` permission."""
+        self._calls.drop_index(name, timeout)
 
     def changes(
         self,

@@ -12,6 +12,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
+from quorate import _indexes
 from quorate._sync.bucket import Bucket
 from quorate._sync.changes import Watch
 from quorate._native import Scanned, Session
@@ -21,6 +22,7 @@ from quorate._types import (
     ConflictRule,
     Data,
     Duration,
+    IndexFields,
     Level,
     Resolver,
     WhenFull,
@@ -112,6 +114,8 @@ class Client(Bucket[bytes]):
         compression: Compression | None = None,
         feed: Duration | str | None = None,
         deletion_protection: bool | None = None,
+        indexes: IndexFields | None = None,
+        group_indexes: IndexFields | None = None,
         resolver: Resolver | None = None,
         **defaults: Unpack[BucketDefaults],
     ) -> Bucket[bytes]: ...
@@ -128,6 +132,8 @@ class Client(Bucket[bytes]):
         compression: Compression | None = None,
         feed: Duration | str | None = None,
         deletion_protection: bool | None = None,
+        indexes: IndexFields | None = None,
+        group_indexes: IndexFields | None = None,
         resolver: Callable[[list[_V]], _V] | None = None,
         **defaults: Unpack[BucketDefaults],
     ) -> Bucket[_V]: ...
@@ -142,6 +148,8 @@ class Client(Bucket[bytes]):
         compression: Compression | None = None,
         feed: Duration | str | None = None,
         deletion_protection: bool | None = None,
+        indexes: IndexFields | None = None,
+        group_indexes: IndexFields | None = None,
         codec: Codec[Any] | None = None,
         resolver: Callable[[list[Any]], Any] | None = None,
         **defaults: Unpack[BucketDefaults],
@@ -159,15 +167,18 @@ class Client(Bucket[bytes]):
         enables the change feed with that retention, and `"off"` disables it. With `deletion_protection=True`, nodes
         refuse to empty or drop the bucket.
 
+        `indexes` and `group_indexes` map the names of secondary indexes to their fields, and need JSON values; see
+        `index`. The call adds those that are missing and waits until they are built. It never drops one.
+
         >>> names = db.ensure_bucket("strong", conflict_rule="strong")
         """
         bucket: Bucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
+        specs = _indexes.specs(indexes, group_indexes, codec)
         size = None if max_bytes is None else str(max_bytes)
         retention = None if feed is None else str(feed.total_seconds() if isinstance(feed, timedelta) else feed)
         protection = None if deletion_protection is None else str(deletion_protection).lower()
-        (
-            bucket._calls.ensure_bucket(conflict_rule, level, size, when_full, compression, retention, protection)
-        )
+        options = (size, when_full, compression, retention, protection)
+        bucket._calls.ensure_bucket(conflict_rule, level, *options, specs)
         # The bucket has this level now. On the handle, it would turn off a client's each_quorum.
         return self.bucket(name, codec=codec, resolver=resolver, **defaults) if level == "quorum" else bucket
 

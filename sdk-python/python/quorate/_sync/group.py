@@ -5,7 +5,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from quorate._sync.indexes import Index
 from quorate._sync.keyspace import Keyspace
+from quorate._native import Scanned
 from quorate._types import (
     Data,
     Duration,
@@ -56,6 +60,33 @@ class Group(Keyspace[T]):
         return (
             self._calls.list_page(prefix, start, end, after, limit, reverse, values, level, r, timeout)
         )
+
+    def iterate(
+        self,
+        *,
+        prefix: Data | None = None,
+        start: Data | None = None,
+        end: Data | None = None,
+        reverse: bool = False,
+        values: bool = False,
+        page_size: int = 100,
+        level: Level | None = None,
+        r: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Iterator[Scanned[T]]:
+        """Iterates over the items of all pages of `list`. `timeout` applies per page."""
+        after = None
+        while True:
+            page: Page[T] = (
+                self._calls.list_page(prefix, start, end, after, page_size, reverse, values, level, r, timeout)
+            )
+            yield from page.items
+            if (after := page.next) is None:
+                return
+
+    def index(self, name: str) -> Index[T]:
+        """Returns a handle that queries this group's items with one of the bucket's `group_indexes`."""
+        return Index(self._calls, name)
 
     def count(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
         """Counts the items, at a cost in proportion to their number. `timeout` applies per page."""
