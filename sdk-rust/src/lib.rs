@@ -143,5 +143,5 @@ pub use dynamo::{
     segment::{InvalidSegment, Segment},
     version::{Actor, CausalContext, Content, Dot, Object, Version},
 };
-pub use schema::indexes::{IndexInfo, IndexSpec};
 pub use schema::convert::{Counter, HintBacklog, PeerCount, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};
+pub use schema::indexes::{IndexInfo, IndexSpec};

@@ -221,7 +221,8 @@ const STORE_MODULES: &[(&str, &str)] = &[
     (
         "api",
         "compaction_schedule compactor watchdog store cold_reads compression feed cluster_state \
-         disk_usage disk_contents partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
+         disk_usage disk_contents partitions sampling status tree_queries snapshot scan listing secondary rankings sweep \
+         scrub",
     ),
 ];
 
