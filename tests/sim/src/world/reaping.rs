@@ -31,6 +31,9 @@ use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber, plan:
 /// How long the last audits of a run may take.
 const LAST_AUDITS_MS: u64 = 60_000;
 
+/// How long a change of the settings may take to reach every member and to take effect.
+const SETTINGS_SPREAD_MS: u64 = 60_000;
+
 /// An idle period, longer than a reaper waits after an audit before it supersedes abandoned Paxos promises.
 const IDLE_MS: u64 = 1_500;
 
@@ -318,6 +321,20 @@ impl Simulation {
         true
     }
 
+    /// A change of `ring.fallbacks` that a node has accepted while it was cut off spreads by gossip, and nodes rightly
+    /// refuse an audit until it has. If that takes too long, the last audits fail.
+    fn await_same_custody(&mut self, members: &[usize]) {
+        let until_us = self.now_us + SETTINGS_SPREAD_MS * 1_000;
+        let is_settled = |world: &Self| {
+            let settings = || members.iter().map(|node| world.nodes[*node].tables.settings());
+            settings().all(|it| Custody::pending(&it).is_none())
+                && settings().map(|it| Custody::changed_at(&it)).is_sorted_by(|one, other| one == other)
+        };
+        while !is_settled(self) && self.now_us < until_us && self.violation().is_none() {
+            self.run_for(1_000);
+        }
+    }
+
     /// At the end of a run, an operator's audits must remove every key that reads don't find, unless a member is down
     /// or has hints. A key with an abandoned promise needs a second audit.
     pub fn reap_at_last(&mut self) {
@@ -343,6 +360,7 @@ impl Simulation {
             self.wait_until_stable();
             return self.reap_at_last();
         }
+        self.await_same_custody(&members);
         self.approach_fences();
         let wall_ms = members.iter().map(|node| self.nodes[*node].wall_ms(self.now_us)).min().unwrap_or(0);
         // An operator's run ends when an audit has only released pins, even if more exceed a sweep's limit.
