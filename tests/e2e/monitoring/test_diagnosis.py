@@ -79,7 +79,7 @@ def test_every_method_that_touches_keys_is_counted(node: Node) -> None:
     run(node, "bucket", "set", "all", "--feed", "1h")
     path = "/v1/buckets/all"
     with connect(node) as db:
-        bucket = db.bucket("all")
+        bucket = db.ensure_bucket("all", indexes={"by_name": ["name"]})
         calls: dict[str, list[tuple[str, Callable[[], object]]]] = {
             "execute": [
                 ("put", lambda: bucket.put("k", "v")),
@@ -93,6 +93,10 @@ def test_every_method_that_touches_keys_is_counted(node: Node) -> None:
                 ("list", lambda: node.fetch(f"{path}/groups/g/keys")),
                 ("ranking", lambda: bucket.ranking("r").top(1)),
                 ("ranking", lambda: node.fetch(f"{path}/groups/r/ranking/count")),
+            ],
+            "query": [
+                ("list", lambda: bucket.index("by_name").list()),
+                ("list", lambda: bucket.index("by_name").count()),
             ],
             "scan": [
                 ("scan", lambda: node.fetch(f"{path}/keys")),
