@@ -89,9 +89,9 @@ fn guarded(nodes: usize) -> Cluster {
     cluster
 }
 
-/// `bucketUsage`, `dropBucket` and `bucketOptions`, which check the rights to the bucket in their request,
+/// `bucketUsage`, `dropBucket`, `bucketOptions` and `indexes`, which check the rights to the bucket in their request,
 /// and `load`, which every user may read.
-const FOR_USERS: [u16; 4] = [22, 23, 29, 31];
+const FOR_USERS: [u16; 5] = [22, 23, 29, 31, 33];
 
 /// How many methods an interface has.
 fn methods(schema: &str) -> u16 {
@@ -128,7 +128,7 @@ fn every_method_refuses_who_may_not_call_it() {
             ErrorCode::Unsupported
         );
 
-        assert_eq!(methods(include_str!("../../../../../schema/kv.capnp")), 10, "a new method needs a case here");
+        assert_eq!(methods(include_str!("../../../../../schema/kv.capnp")), 11, "a new method needs a case here");
         for (client, expected) in [(&ann, ErrorCode::Forbidden), (&stranger, ErrorCode::Unauthenticated)] {
             for operation in [get("k"), put("k", b"v", Basis::Local), delete("k", Basis::Local)] {
                 assert_eq!(code(&client.alone(&operation).await), Some(expected));
@@ -147,6 +147,11 @@ fn every_method_refuses_who_may_not_call_it() {
                 let reply = response.get().unwrap().get_reply().unwrap();
                 assert_eq!(decode_optional_failure(reply.has_error(), reply.get_error()).unwrap_err().code, expected);
             }
+            let mut query = client.kv.query_request();
+            query.get().init_request().init_range().set_bucket("default");
+            let response = query.send().promise.await.unwrap();
+            let reply = response.get().unwrap().get_reply().unwrap();
+            assert_eq!(decode_optional_failure(reply.has_error(), reply.get_error()).unwrap_err().code, expected);
             let mut list = client.kv.list_request();
             let mut request = list.get().init_request();
             request.set_bucket("default");
