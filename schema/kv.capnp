@@ -559,7 +559,7 @@ struct QueryReply @0xf29a6c3e8d51b704 {
   # Null while the node is building the index. An item's `siblings` counts the visible values that yield the entry. Only
   # a key's first owner returns its result.
   covered @4 :List(UInt32);
-  # The partitions that the node owns and has received completely, in order. It lists no others.
+  # The partitions for which the list counts toward a majority, in order. It has no entries of others.
   rejects @5 :List(Data);
   # The first entries of values that can't be indexed, in any range.
 }

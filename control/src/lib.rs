@@ -8,6 +8,7 @@
 
 pub mod autopilot;
 mod host;
+pub mod indexes;
 pub mod listing;
 pub mod lock_out;
 pub mod members;

@@ -1,13 +1,15 @@
 //! Local secondary indexes on the fields of JSON values (`docs/design/indexes.md`). Every owner derives *entries* from its
 //! own records, so records and replication do not know about them.
 //!
-//! This module has the definitions. [`entry`] derives the entries of a value, and [`query`] combines the owners' replies.
+//! This module has the definitions. [`entry`] derives the entries of a value, [`upkeep`] changes them with their
+//! record, and [`query`] combines the owners' replies.
 
 pub mod entry;
 mod field;
 pub mod query;
 #[cfg(test)]
 mod tests;
+pub mod upkeep;
 
 use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
 

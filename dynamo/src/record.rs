@@ -155,9 +155,14 @@ pub fn digest(record: &[u8]) -> u128 {
     u128::from_le_bytes(checksum)
 }
 
+/// Whether a valid record is that of a strong key.
+pub fn is_register(record: &[u8]) -> bool {
+    record[1] == FLAGS_REGISTER
+}
+
 /// Whether a valid record is a register whose value its replica has accepted.
 pub fn is_accepted(record: &[u8]) -> bool {
-    record[1] == FLAGS_REGISTER && record[record.len() - size_of::<u64>() - 1] != 0
+    is_register(record) && record[record.len() - size_of::<u64>() - 1] != 0
 }
 
 /// A valid record as an inspection shows it.

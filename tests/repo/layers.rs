@@ -140,6 +140,7 @@ const CONTROL_RANKS: &[(&str, u8)] = &[
     ("tables", 1),
     ("state", 2),
     ("host", 3),
+    ("indexes", 3),
     ("survey", 4),
     ("upgrade", 5),
     ("lock_out", 6),
@@ -213,8 +214,8 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("merkle", "forest change_log listing recount recovery"),
     (
         "shard",
-        "view_feed drop_cursors state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
-         feed_upkeep expiry_upkeep idle_work writer_loop compaction",
+        "view_feed drop_cursors state bucket_sizes index_jobs index_updates index_settling rows writer adoption \
+         bucket_count indexing feed_upkeep expiry_upkeep idle_work writer_loop compaction",
     ),
     ("hints", "environment shared rows writer handle reading noting scrub compaction"),
     ("scrub", "full incremental progress salvage"),

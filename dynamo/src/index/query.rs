@@ -43,7 +43,8 @@ pub struct Answer {
 /// The entries of one node. [`Item::siblings`] counts the visible values that yield the entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The partitions that the node owns and has received completely, in order. It lists no others.
+    /// The partitions that the node owns and has received completely, in order. In a strong bucket, it must also have
+    /// [confirmed](super::upkeep) them. It lists no others.
     pub covered: Vec<u32>,
     pub list: OwnerList,
     /// The first reject entries, in any range.

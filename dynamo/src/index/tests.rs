@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     entry::Unindexable,
     query::{Coverage, Listing, Query},
+    upkeep::{EntryChange, Leftover, Leftovers},
     *,
 };
 use crate::{
@@ -176,4 +177,38 @@ fn definitions_travel_in_the_shared_settings_and_keep_their_bytes() {
     }
     definition.remove(&mut settings, 1, NodeId(1));
     assert!(Catalog::of(&settings).is_empty());
+}
+
+#[test]
+fn a_replaced_entry_is_removed_unless_its_key_is_strong() {
+    let (definition, address) = (index(&["a"]), Address::named("orders", None, "k".into()));
+    let changes = |before, after, is_strong| {
+        let [before, after] = [before, after].map(|value| {
+            let record = Bytes::from(record_of(&address, &[value]));
+            let object = record::decode_of(&address, &record).unwrap();
+            record::encode(&address, &if is_strong { object.into_register() } else { object })
+        });
+        definition.changes(Some(&before), Some(&after)).into_iter().map(|(_, change)| change).collect::<Vec<_>>()
+    };
+    let (one, two) = (r#"{"a": 1}"#, r#"{"a": 2}"#);
+    assert_eq!(changes((one, 0), (two, 9), false), [EntryChange::Put(9), EntryChange::Remove]);
+    assert_eq!(changes((one, 0), (two, 9), true), [EntryChange::Extend(9), EntryChange::Leave]);
+    assert_eq!(changes((one, 9), (one, 5), false), [EntryChange::Put(5)]);
+    assert_eq!(changes((one, 9), (one, 5), true), [EntryChange::Leave]);
+    assert_eq!(changes((one, 5), (one, 0), true), [EntryChange::Extend(0)]);
+    assert_eq!(changes((one, 5), (r#"{"a": 1, "b": 2}"#, 5), true), []);
+}
+
+#[test]
+fn only_a_read_that_began_after_an_entry_was_last_left_clears_it() {
+    let leftover = |entry: u8| Leftover { definition: Arc::new(index(&["a"])), entry: vec![entry] };
+    let mut queue = Leftovers::default();
+    (1..=4).for_each(|entry| queue.leave(leftover(entry)));
+    assert_eq!(queue.take(3), [1, 2, 3].map(leftover));
+    queue.leave(leftover(1));
+    queue.recall(leftover(2));
+    (1..=4).for_each(|entry| queue.clear(leftover(entry)));
+    queue.leave(leftover(3));
+    assert_eq!([queue.pop_cleared(), queue.pop_cleared()], [Some(leftover(2)), None]);
+    assert_eq!([queue.take(3), queue.take(3)], [vec![leftover(4)], [1, 3, 4].map(leftover).to_vec()]);
 }

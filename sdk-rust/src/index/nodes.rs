@@ -1,8 +1,5 @@
 //! Fetches and merges the nodes' entries for one page of an index query. It asks every owner of the query's partitions at
 //! once, and continues when enough of them cover each partition.
-//!
-//! In a strong bucket, that is all owners. The lists of a majority can lack a value that a get returns: one owner has
-//! missed it, and the other has replaced it with a write that was never chosen.
 
 use std::{
     collections::BTreeSet,
@@ -70,7 +67,7 @@ async fn round(
     deadline: Instant,
 ) -> Result<Candidates, ScanPageError> {
     let (layout, began) = (&*reader.layout, Instant::now());
-    let required = if layout.is_strong(&query.range.bucket) { Required::All } else { reader.required() };
+    let required = reader.required();
     let owners: BTreeSet<NodeIndex> = distinct(query.partitions(layout).flat_map(|it| layout.owners(it)));
     // They add the values, which would otherwise take another round trip.
     let mut first_owners = distinct(query.partitions(layout).filter_map(|it| layout.owners(it).next()));
@@ -153,7 +150,7 @@ fn explain(mut failures: Vec<ScanPageError>, is_known: bool, query: &Query, requ
     let cause = match failures.into_iter().min_by_key(|it| (it.error.retryable(), is_outage(&it.error))) {
         Some(failure) if !is_outage(&failure.error) || !failure.error.retryable() => return failure,
         Some(failure) => failure.error.message().to_owned(),
-        None => "some are still receiving their partitions or the index's definition".to_owned(),
+        None => "some are still receiving or reading their partitions, or lack the index's definition".to_owned(),
     };
     let (index, owners) = (&query.index, if required == Required::All { "all" } else { "enough" });
     Error::unavailable(format!("index {index} can't be queried without {owners} owners of every partition: {cause}"))

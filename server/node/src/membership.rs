@@ -91,7 +91,7 @@ pub struct Membership {
     acceptor: LocalAcceptor,
     /// The cluster version and settings, and what the members run.
     versions: Versions,
-    indexes: indexes::KnownIndexes,
+    pub(crate) indexes: indexes::KnownIndexes,
     pub regions: regions::KnownRegions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,

@@ -5,7 +5,7 @@
 mod changes;
 mod feed;
 mod groups;
-pub mod indexes;
+mod indexes;
 pub mod kv;
 pub mod listing;
 pub mod peer;

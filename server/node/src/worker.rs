@@ -8,6 +8,7 @@ mod busy_poll;
 mod disk_use;
 mod driver;
 mod hot_keys;
+mod index_owner;
 mod intake;
 mod load_sampling;
 mod local_caller;
@@ -47,6 +48,7 @@ pub(crate) use self::{
 pub use self::{
     admission::{AdmissionLimit, ConnectionQuota},
     driver::{Driver, RangeRead},
+    index_owner::NodeIndexes,
     intake::Intake,
     node_parts::NodeParts,
     operation_metrics::{Kind, OperationMetrics},
@@ -148,6 +150,7 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
     ];
     if driver.number == 0 {
         tasks.push(tokio::task::spawn_local(save_known_peers(Rc::clone(driver))));
+        tasks.push(tokio::task::spawn_local(index_owner::run(Rc::clone(driver))));
         tasks.push(tokio::task::spawn_local(load_sampling::run(Arc::clone(&driver.node))));
     }
     tasks

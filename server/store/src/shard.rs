@@ -10,6 +10,7 @@ mod expiry_upkeep;
 mod feed_upkeep;
 mod idle_work;
 mod index_jobs;
+mod index_settling;
 mod index_updates;
 mod indexing;
 mod rows;

@@ -419,9 +419,8 @@ fn while_editing(rule: ConflictRule, faults: impl FnOnce(&mut Cluster, &Bucket) 
     run(compare(&orders, &run(scan(&orders)), 0)).unwrap();
 }
 
-#[test]
-fn queries_agree_with_a_scan_while_edits_race_and_nodes_are_killed() {
-    while_editing(ConflictRule::Siblings, |cluster, orders| {
+fn queries_agree_while_nodes_are_killed(rule: ConflictRule) {
+    while_editing(rule, |cluster, orders| {
         cluster.kill(1);
         run(fill(orders, ORDERS / 2..ORDERS));
         let scanned = run(scan(orders));
@@ -434,36 +433,30 @@ fn queries_agree_with_a_scan_while_edits_race_and_nodes_are_killed() {
 }
 
 #[test]
-fn strong_queries_fail_while_an_owner_is_down_and_then_agree_with_a_scan() {
-    while_editing(ConflictRule::Strong, |cluster, orders| {
-        cluster.kill(1);
-        run(async {
-            fill(orders, ORDERS / 2..ORDERS).await;
-            let impatient = cluster.client_without_retries().await.bucket("orders");
-            assert_fails(with_status(&impatient, "paid").await, "unavailable");
-        });
-        cluster.restart(1);
-        run(compare(orders, &run(scan(orders)), EDITED)).unwrap();
-    });
+fn queries_agree_with_a_scan_while_edits_race_and_nodes_are_killed() {
+    queries_agree_while_nodes_are_killed(ConflictRule::Siblings);
+}
+
+#[test]
+fn strong_queries_agree_with_a_scan_while_edits_race_and_nodes_are_killed() {
+    queries_agree_while_nodes_are_killed(ConflictRule::Strong);
 }
 
 fn queries_agree_during_a_join(rule: ConflictRule) {
     while_editing(rule, |cluster, orders| {
         run(fill(orders, ORDERS / 2..ORDERS));
         let scanned = run(scan(orders));
-        // A strong query needs the new owner too, and fails until that has received its partitions.
-        let is_strong = rule == ConflictRule::Strong;
-        let queried = if is_strong { orders.clone().timeout(Duration::from_secs(1)) } else { orders.clone() };
         cluster.join(0, "");
         let endpoints = cluster.running();
         let change = thread::spawn(move || commit(&endpoints, &["n4"]));
         while !change.is_finished() {
-            if let Err(error) = run(compare(&queried, &scanned, EDITED)) {
-                assert!(is_strong && error.retryable(), "{error}");
-            }
+            run(compare(orders, &scanned, EDITED)).unwrap();
             thread::sleep(Duration::from_millis(300));
         }
         change.join().unwrap();
+        // The new node has to be part of some majorities.
+        cluster.kill(0);
+        run(compare(orders, &scanned, EDITED)).unwrap();
     });
 }
 
@@ -474,7 +467,7 @@ fn queries_agree_with_a_scan_while_edits_race_and_a_node_joins() {
 
 #[test]
 #[ignore = "long"]
-fn strong_queries_agree_with_a_scan_or_fail_while_a_node_joins() {
+fn strong_queries_agree_with_a_scan_while_a_node_joins() {
     queries_agree_during_a_join(ConflictRule::Strong);
 }
 

@@ -79,6 +79,7 @@ const COUNTED: &[(&str, &str, &str)] = &[
     ("reads_shared", "quorate_shared_reads", "Reads that a busy worker handed to an idle one"),
     ("feed_entries", "quorate_feed_entries", "Keys sent to consumers of change feeds"),
     ("feed_gaps", "quorate_feed_gaps", "Feed requests for changes that the node's log no longer has"),
+    ("index_reads", "quorate_index_reads", "Strong reads that the node made for its secondary indexes"),
     ("writes_paced", "quorate_paced_writes", "Background writes delayed for other clients"),
     ("expired", "quorate_expired_operations", "Operations dropped because their deadline passed before they started"),
     ("late_attempts", "quorate_late_attempts", "Write attempts refused because their time limit had passed"),
@@ -244,6 +245,16 @@ fn about_operations(node: &NodeParts) -> Vec<Metric> {
             "quorate_operations_in_flight",
             "Operations in flight from clients and other nodes",
             sum(|counters| counters.operations_in_flight.read()),
+        ),
+        Metric::gauge(
+            "quorate_index_builds",
+            "Secondary indexes that this node has not built completely",
+            node.membership.indexes().iter().filter_map(|index| node.store.index_progress(index)).count() as f64,
+        ),
+        Metric::gauge(
+            "quorate_index_leftovers",
+            "Replaced index entries of strong keys that are queued for removal",
+            node.store.queued_leftovers() as f64,
         ),
         Metric::gauges(
             "quorate_connections",

@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use control::indexes::Confirmations;
 use dynamo::{
     index::Catalog,
     operation::{Failure, Operation},
@@ -12,14 +13,17 @@ use dynamo::{
 };
 use parking_lot::RwLock;
 use store::Store;
+use tokio::sync::Notify;
 
 use super::Membership;
 
 #[derive(Default)]
-pub(super) struct KnownIndexes {
+pub(crate) struct KnownIndexes {
     catalog: RwLock<Arc<Catalog>>,
     /// Spares writes the lock while there is no index.
     exist: AtomicBool,
+    pub(crate) changed: Notify,
+    pub(crate) confirmations: Confirmations,
 }
 
 impl KnownIndexes {
@@ -34,6 +38,7 @@ impl KnownIndexes {
         store.set_indexes(&catalog);
         self.exist.store(!catalog.is_empty(), Ordering::Relaxed);
         *self.catalog.write() = catalog;
+        self.changed.notify_waiters();
     }
 }
 

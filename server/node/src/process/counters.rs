@@ -91,6 +91,7 @@ counters! {
     lingers_cut_short: "completed operations that stopped waiting for late replicas because too many were already waiting",
     feed_entries: "keys sent to consumers of change feeds",
     feed_gaps: "feed requests for changes that this node's log no longer has",
+    index_reads: "strong reads that this node made to confirm its secondary indexes or to remove replaced entries",
     quorum_timeouts: "operations that timed out",
     overloads: "operations refused because too many were in flight",
     expired: "operations dropped because their deadline had passed before any work was done",

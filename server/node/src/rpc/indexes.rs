@@ -1,15 +1,19 @@
 //! Handles `Kv.query`, which returns this node's entries in a range of a secondary index. It reads in chunks, and lets
 //! other calls run in between.
 
-use std::sync::Arc;
+use std::{rc::Rc, sync::Arc};
 
-use control::ClusterState;
+use control::{
+    ClusterState,
+    indexes::{self, IndexOwner},
+};
 use dynamo::{
     group::{self, Detail, OwnerList},
     ident::StoreKey,
     index::{
         Definition,
         query::{Answer, Listing, Query},
+        upkeep::{Leftover, keeps_leftovers},
     },
     operation::{ErrorCode, Failure},
     record,
@@ -22,9 +26,12 @@ use store::{EntryWalk, IndexIncomplete, Store};
 use tokio::task::yield_now;
 
 use super::groups::{CHUNK_BYTES, VALUES_BYTES_MAX, check_deadline, now, own_view, prefetch_items, report_damage};
-use crate::{range_reads::FOR_CLIENTS, worker::Driver};
+use crate::{
+    range_reads::FOR_CLIENTS,
+    worker::{Driver, NodeIndexes},
+};
 
-pub(super) async fn answer(driver: &Driver, header: &RequestHeader, query: &Query) -> Result<Answer, Failure> {
+pub(super) async fn answer(driver: &Rc<Driver>, header: &RequestHeader, query: &Query) -> Result<Answer, Failure> {
     let (membership, deadline) = (&driver.node.membership, driver.deadline(header.budget_ms));
     let catalog = membership.indexes();
     let definition = match catalog.find(&query.range.bucket, &query.index) {
@@ -34,22 +41,27 @@ pub(super) async fn answer(driver: &Driver, header: &RequestHeader, query: &Quer
     query.check(&definition)?;
     membership.clock.check_undisputed()?;
     check_epoch(driver, header.epoch)?;
-    let covered = covered(driver, query);
+    let (owner, known) = (NodeIndexes(driver), membership.members());
+    let building = Answer { definition: Arc::clone(&definition), listing: None };
+    let Some(build) = owner.build(&definition) else { return Ok(building) };
+    let covered = indexes::covered(&owner, &known, (&definition, build), query.partitions(known.layout()));
+    if covered.is_empty() && build.confirmed_epoch == 0 && known.layout().is_strong(&definition.bucket) {
+        return Ok(building);
+    }
+    let covered: Arc<[u32]> = covered.into();
     let walk = async |range| entries(driver, &definition, range, &covered, deadline).await;
     let (Ok(mut list), Ok(rejects)) = (walk(query.range.clone()).await?, walk(query.rejects()).await?) else {
-        report_blockers(driver);
-        return Ok(Answer { definition, listing: None });
+        return Ok(building);
     };
+    // An index that was built again in the meantime has lost its leftovers.
+    if known.layout().is_strong(&definition.bucket) && owner.build(&definition).is_none_or(|it| it.id != build.id) {
+        return Ok(building);
+    }
     describe(driver, &definition, query.range.detail, &mut list, deadline).await?;
     // A partition may have been handed off and removed meanwhile.
     check_epoch(driver, header.epoch)?;
     let rejects = rejects.items.into_iter().map(|item| item.sort_key).collect();
     Ok(Answer { definition, listing: Some(Listing { covered: covered.to_vec(), list, rejects }) })
-}
-
-/// Has the damaged records rebuilt that keep an index from being built.
-pub fn report_blockers(driver: &Driver) {
-    driver.node.store.take_index_blockers().into_iter().for_each(|key| report_damage(driver, key));
 }
 
 /// Whether another node counts the same query. That is the first owner of its first partition.
@@ -68,13 +80,6 @@ fn check_epoch(driver: &Driver, epoch: u64) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(ErrorCode::StaleView, format!("this node has epoch {own}, not {epoch}; fetch the ring")))
-}
-
-fn covered(driver: &Driver, query: &Query) -> Arc<[u32]> {
-    let known = driver.ring_snapshot();
-    let (layout, me) = (known.layout(), known.me.filter(|me| !known.layout().is_force_removed(*me)));
-    let owned = query.partitions(layout).filter(|partition| layout.owners(*partition).any(|owner| Some(owner) == me));
-    owned.filter(|partition| driver.node.membership.is_complete(&known, *partition)).collect()
 }
 
 async fn entries(
@@ -103,13 +108,15 @@ async fn entries(
 /// Reads the records of the entries. Only a key's first owner adds its values.
 async fn describe(
     driver: &Driver,
-    definition: &Definition,
+    definition: &Arc<Definition>,
     detail: Detail,
     list: &mut OwnerList,
     deadline: Tick,
 ) -> Result<(), Failure> {
     let (known, store) = (Arc::clone(&driver.ring_snapshot()), &driver.node.store);
     let has_values = detail == Detail::Values && !driver.node.membership.regions.is_closed();
+    let is_strong = known.layout().is_strong(&definition.bucket);
+    let leftover = |entry: &[u8]| Leftover { definition: Arc::clone(definition), entry: entry.to_vec() };
     let (mut done, mut bytes, mut value_bytes) = (0, 0, 0);
     loop {
         let is_prefetched = prefetch_items(driver, list.items[done..].iter().filter_map(|item| item.store_key)).await?;
@@ -130,7 +137,12 @@ async fn describe(
                     let detail = if adds_values { Detail::Values } else { Detail::Digest };
                     let describer = driver.item_describer(&address, own_view(driver, &key), now);
                     describer.describe_entry(item, (definition, &key), &record, detail);
+                    let expires = || definition.entries_of_record(&record).remove(&item.sort_key[..]);
+                    if keeps_leftovers(&record) && expires().is_none() {
+                        store.recall_leftover(&key, leftover(&item.sort_key));
+                    }
                 }
+                ReplicaReply::Absent if is_strong => store.recall_leftover(&key, leftover(&item.sort_key)),
                 ReplicaReply::Record(_) | ReplicaReply::Absent => {}
                 ReplicaReply::Failed(failure) => return Err(failure),
                 _ => {

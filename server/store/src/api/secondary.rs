@@ -1,11 +1,11 @@
-//! Selects the secondary indexes that the shards build and maintain, reports their progress, and reads their entries.
+//! Selects the secondary indexes that the shards build and maintain, reports their state, and reads their entries.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use dynamo::{
     group::{Merge, OwnerList, Query, Selection},
     ident::StoreKey,
-    index::{Catalog, Definition},
+    index::{Catalog, Definition, upkeep::Leftover},
 };
 
 use super::{
@@ -15,9 +15,10 @@ use super::{
 use crate::{
     format::partitioning::{first_key_of, last_key_of},
     index::{
-        entries::Scope,
+        entries::{Marker, Scope},
         jobs::{Job, Phase},
     },
+    lmdb::schema::TREES,
     shard::state::Shard,
     wal::read_view::View,
 };
@@ -58,6 +59,59 @@ impl Store {
         let shards: Vec<_> = self.shards().map(|shard| self.build_progress(shard, &scope)).collect();
         let sum: f64 = shards.iter().map(|progress| progress.unwrap_or(1.0)).sum();
         shards.iter().any(Option::is_some).then(|| sum / shards.len() as f64)
+    }
+
+    /// For a complete index: a number that changes when it is built again, and its confirmed epoch. Resumes a build that has
+    /// stopped.
+    pub fn index_build(&self, definition: &Arc<Definition>) -> Option<(u64, u64)> {
+        let scope = Scope::Values(Arc::clone(definition));
+        let (key, mut builds, mut epoch) = (scope.marker_key(), 0, u64::MAX);
+        for shard in self.shards() {
+            let count = shard.indexes.builds.load(Ordering::Acquire);
+            let read = |view: &View<'_, _>| Ok(Some(view.get(TREES, &key)?.and_then(|it| Marker::decode(&key, &it))));
+            let Some(marker) = shard.read_index(&scope, u64::MAX, read).flatten() else {
+                shard.request(Job::review(scope));
+                return None;
+            };
+            (builds, epoch) = (builds + count, epoch.min(marker.confirmed_epoch));
+        }
+        Some((builds, epoch))
+    }
+
+    /// Stores a confirmed epoch in the background, unless the index is no longer that `build`.
+    pub fn confirm_index(&self, definition: &Arc<Definition>, build: u64, epoch: u64) {
+        let counts: Vec<u64> = self.shards().map(|shard| shard.indexes.builds.load(Ordering::Acquire)).collect();
+        for (shard, count) in self.shards().zip(&counts).filter(|_| counts.iter().sum::<u64>() == build) {
+            let mut confirmations = shard.indexes.confirmations.lock();
+            confirmations.retain(|(other, ..)| other != definition);
+            confirmations.push((Arc::clone(definition), *count, epoch));
+            shard.queue.wake();
+        }
+    }
+
+    /// Takes up to `count` leftovers of each shard ([`Leftovers::take`](dynamo::index::upkeep::Leftovers::take)).
+    pub fn take_leftovers(&self, count: usize) -> Vec<Leftover> {
+        self.shards().flat_map(|shard| shard.indexes.leftovers.lock().take(count)).collect()
+    }
+
+    /// Has leftovers settled in the background ([`Leftovers::clear`](dynamo::index::upkeep::Leftovers::clear)).
+    pub fn clear_leftovers(&self, leftovers: Vec<Leftover>) {
+        for leftover in leftovers {
+            if let Some(address) = leftover.definition.address(&leftover.entry) {
+                self.shard(self.shard_of(&address.store_key)).indexes.leftovers.lock().clear(leftover);
+            }
+        }
+        self.shards().filter(|shard| shard.indexes.leftovers.lock().has_cleared()).for_each(|shard| shard.queue.wake());
+    }
+
+    /// Queues a leftover that a query has found.
+    pub fn recall_leftover(&self, key: &StoreKey, leftover: Leftover) {
+        self.shard(self.shard_of(key)).indexes.leftovers.lock().recall(leftover);
+    }
+
+    /// The number of leftovers that wait for a strong read or for their removal.
+    pub fn queued_leftovers(&self) -> usize {
+        self.shards().map(|shard| shard.indexes.leftovers.lock().count()).sum()
     }
 
     /// Returns the damaged records that have stopped builds since the last call. They have to be rebuilt.

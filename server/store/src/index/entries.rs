@@ -5,7 +5,7 @@
 //!
 //! | kind | key | value, followed by a checksum of both |
 //! |---|---|---|
-//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64, the definition of a secondary index |
+//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64; for a secondary index, confirmed epoch u64 and the definition |
 //! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut, or else `0x01` if the value is marked as plain |
 //! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
 //! | entry of a cache | scope (`0x83`, name, `0x00`), store key | store key, 0 u64 |
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use dynamo::{
     codec::Codec,
     ident::{StoreKey, is_items_name, split_item},
-    index::{Catalog, Definition},
+    index::{Catalog, Definition, upkeep},
     layout::bucket_of,
     record::{self, Summary},
     version::EXPIRES_EMPTIED,
@@ -35,8 +35,8 @@ const BUCKET: u8 = 0x82;
 const CACHE: u8 = 0x83;
 pub(crate) const VALUES: u8 = 0x84;
 
-/// The size of a marker's flags and time.
-const MARKER_BYTES: usize = 9;
+/// The size of a secondary index's marker, without its definition and checksum.
+const MARKER_BYTES: usize = 17;
 
 /// Ends the entry of an item with a [plain](Summary::is_plain) value, which is counted without reading its record.
 const PLAIN: &[u8] = &[1];
@@ -69,6 +69,8 @@ pub(crate) struct Marker {
     pub(crate) marks_plain: bool,
     /// Items that expire at or before this time may have had their entries pruned.
     pub(crate) pruned_until: u64,
+    /// For a secondary index of a strong bucket: the last epoch in which the node had confirmed all its partitions.
+    pub(crate) confirmed_epoch: u64,
 }
 
 /// The value of an entry.
@@ -157,18 +159,23 @@ impl Scope {
                 .into_iter()
                 .collect();
         };
-        let mut entries = definition.entries_of_record(record);
-        entries.retain(|_, expires| !(1..=marker.pruned_until).contains(expires));
-        let prefix = if entries.is_empty() { Vec::new() } else { self.prefix() };
+        let live = definition.entries_of_record(record).into_iter().filter(|(_, expires)| !marker.has_pruned(*expires));
         let store = |(entry, expires): (Vec<u8>, u64)| {
-            let (key, end) = match entry.get(..CUT_BYTES) {
-                Some(cut) => ([&prefix, cut, &xxh3_128(&entry).to_be_bytes()].concat(), &entry[..]),
-                None => ([&prefix[..], &entry].concat(), &[][..]),
-            };
-            let value = seal(&key, &[&store_key.0, &expires.to_le_bytes(), end]);
+            let key = self.key_of_entry(&entry);
+            let value = Entry::encode_secondary(&key, store_key, expires, &entry);
             (key, value)
         };
-        entries.into_iter().map(store).collect()
+        live.map(store).collect()
+    }
+
+    /// The key under which an entry of a secondary index is stored.
+    pub(crate) fn key_of_entry(&self, entry: &[u8]) -> Vec<u8> {
+        let mut key = self.prefix();
+        match entry.get(..CUT_BYTES) {
+            Some(cut) => key.extend(cut.iter().chain(&xxh3_128(entry).to_be_bytes())),
+            None => key.extend_from_slice(entry),
+        }
+        key
     }
 
     /// The key of a record's only entry, and its value if it needs one. `None` for a record of another scope. Not for a
@@ -209,15 +216,25 @@ impl Scope {
 impl Marker {
     pub(crate) fn encode(self, scope: &Scope) -> Bytes {
         let flags = u8::from(self.is_complete) | u8::from(self.marks_plain) << 1;
-        let definition = if let Scope::Values(definition) = scope { definition.encode() } else { Vec::new() };
-        seal(&scope.marker_key(), &[&[flags], &self.pruned_until.to_le_bytes(), &definition])
+        let secondary = match scope {
+            Scope::Values(definition) => [&self.confirmed_epoch.to_le_bytes()[..], &definition.encode()].concat(),
+            Scope::Group(_) | Scope::Bucket(_) | Scope::Cache(_) => Vec::new(),
+        };
+        seal(&scope.marker_key(), &[&[flags], &self.pruned_until.to_le_bytes(), &secondary])
+    }
+
+    /// Whether an entry with this expiry may have been pruned, and is no longer stored.
+    pub(crate) fn has_pruned(self, expires: u64) -> bool {
+        (1..=self.pruned_until).contains(&expires)
     }
 
     /// A damaged marker is as good as none.
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let (flags, rest) = value.split_first().filter(|_| is_sound(key, value))?;
-        let pruned_until = u64::from_le_bytes(*rest.first_chunk()?);
-        Some(Self { is_complete: flags & 1 != 0, marks_plain: flags & 2 != 0, pruned_until })
+        let (pruned_until, rest) = rest.split_last_chunk::<8>()?.0.split_first_chunk()?;
+        let (pruned_until, confirmed_epoch) =
+            (u64::from_le_bytes(*pruned_until), rest.first_chunk().copied().map_or(0, u64::from_le_bytes));
+        Some(Self { is_complete: flags & 1 != 0, marks_plain: flags & 2 != 0, pruned_until, confirmed_epoch })
     }
 }
 
@@ -227,6 +244,16 @@ impl<'e> Entry<'e> {
         let (expires, end) = rest.split_first_chunk()?;
         let (sort_key, is_plain) = if end == PLAIN { (&[][..], true) } else { (end, false) };
         Some(Self { store_key: StoreKey(*store_key), expires: u64::from_le_bytes(*expires), sort_key, is_plain })
+    }
+
+    /// The value of an entry of a secondary index.
+    pub(crate) fn encode_secondary(key: &[u8], store_key: &StoreKey, expires: u64, entry: &[u8]) -> Bytes {
+        seal(key, &[&store_key.0, &expires.to_le_bytes(), if entry.len() >= CUT_BYTES { entry } else { &[] }])
+    }
+
+    /// Whether the first of two entries lives at least as long as the second.
+    pub(crate) fn outlasts(old: &'e [u8], new: &'e [u8]) -> bool {
+        Self::decode(old).zip(Self::decode(new)).is_some_and(|(old, new)| upkeep::outlasts(old.expires, new.expires))
     }
 
     /// Whether the second of two entries only adds the mark of a plain value to the first.

@@ -11,7 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{ident::StoreKey, index::Catalog};
+use dynamo::{
+    ident::StoreKey,
+    index::{Catalog, Definition, upkeep::Leftovers},
+};
 use parking_lot::Mutex;
 
 use super::{
@@ -45,6 +48,11 @@ pub(crate) struct Indexes {
     pub(crate) wanted: Mutex<Option<Arc<Catalog>>>,
     /// The secondary indexes that may have a marker. Only the writer changes this, between commits.
     pub(crate) maintained: Mutex<Arc<Catalog>>,
+    pub(crate) leftovers: Mutex<Leftovers>,
+    /// How often the build of a secondary index has begun since the shard was opened.
+    pub(crate) builds: AtomicU64,
+    /// The confirmed epochs that are to be stored, each with the value of `builds` for which it holds.
+    pub(crate) confirmations: Mutex<Vec<(Arc<Definition>, u64, u64)>>,
     pub(crate) is_damaged: AtomicBool,
     /// How long the scrub may still run before it pauses.
     pub(crate) scrub_budget_us: AtomicU64,

@@ -8,7 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{ident::StoreKey, index::Definition, record};
+use dynamo::{
+    ident::StoreKey,
+    index::{
+        Definition,
+        upkeep::{Leftover, keeps_leftovers},
+    },
+    record,
+};
 
 use super::{bucket_sizes::bucket_metadata_name, state::Shard};
 use crate::{
@@ -207,11 +214,18 @@ impl Step<'_> {
             }
             (Phase::RemoveStale, Some(marker)) => {
                 let (scope, mut bytes) = (job.scope.clone(), job.bytes);
-                self.remove(job, Phase::AddMissing, |view, key, Entry { store_key, .. }| {
+                let shard = self.shard;
+                self.remove(job, Phase::AddMissing, |view, key, Entry { store_key, sort_key, .. }| {
                     let Some(record) = view.get(RECORDS, &store_key.0)? else { return Ok(true) };
                     let Ok(summary) = record::summary(store_key, &record) else { return Ok(false) };
                     let is_needed = scope.entries(store_key, (&record, &summary), marker).iter().any(|it| it.0 == key);
                     bytes += if is_needed { record.len() as u64 } else { 0 };
+                    if let (Scope::Values(definition), false, true) = (&scope, is_needed, keeps_leftovers(&record)) {
+                        let entry = if sort_key.is_empty() { &key[scope.prefix().len()..] } else { sort_key };
+                        let leftover = Leftover { definition: Arc::clone(definition), entry: entry.to_vec() };
+                        shard.indexes.leftovers.lock().recall(leftover);
+                        return Ok(false);
+                    }
                     Ok(!is_needed)
                 })?;
                 job.bytes = bytes;
@@ -227,6 +241,9 @@ impl Step<'_> {
         };
         if let Scope::Values(definition) = &job.scope {
             self.shard.maintain(definition, before.or(after).is_some());
+            if after.is_some_and(|marker| !marker.is_complete) && before.is_none_or(|marker| marker.is_complete) {
+                self.shard.indexes.builds.fetch_add(1, Ordering::AcqRel);
+            }
         }
         if after != before {
             self.shard.indexes.exists.store(true, Ordering::Relaxed);
@@ -353,10 +370,12 @@ impl Step<'_> {
                     Vec::new()
                 }
             };
+            let keeps_later = matches!(job.scope, Scope::Values(_)) && !entries.is_empty() && keeps_leftovers(record);
             for (key, value) in entries {
                 match view.get(TREES, &key)? {
                     Some(old) if *old == *value => {}
                     Some(old) if !is_sound(&key, &old) => shard.report_damaged_index(),
+                    Some(old) if keeps_later && Entry::outlasts(&old, &value) => {}
                     Some(old) if Entry::adds_mark(&old, &value) => {
                         if has_space {
                             marked += 1;
@@ -372,7 +391,7 @@ impl Step<'_> {
             tracing::warn!(shard = shard.number, entries = changes.len(), "an index lacks entries; rebuilding it");
             // First of all, because there may be no space for them.
             *changes = Changeset::default();
-            return Ok(Marker { is_complete: false, ..marker });
+            return Ok(Marker { is_complete: false, confirmed_epoch: 0, ..marker });
         }
         match next.filter(|_| !is_blocked) {
             Some(next) => job.from = next,

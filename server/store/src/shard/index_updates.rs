@@ -1,14 +1,14 @@
 //! Updates a shard's index entries in the same commit as the records that they refer to.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use dynamo::{
-    ident::{GROUP_BITS, is_items_name},
-    index::Catalog,
+    ident::{GROUP_BITS, StoreKey, is_items_name},
+    index::{
+        Catalog, Definition,
+        upkeep::{EntryChange, Leftover, outlasts},
+    },
     layout::bucket_of,
     record::{self, Summary},
 };
@@ -16,7 +16,7 @@ use dynamo::{
 use super::state::Shard;
 use crate::{
     index::{
-        entries::{Marker, RecordChange, Scope, is_sound},
+        entries::{Entry, Marker, RecordChange, Scope, is_sound},
         gaps::Gaps,
         jobs::Job,
     },
@@ -30,11 +30,20 @@ const REMEMBERED_MAX: usize = 16;
 /// The writer searches for a gap (a run of deleted entries) around one in this many deleted items.
 const GAP_SAMPLING: u8 = 8;
 
+/// A secondary index that has a marker.
+pub(super) struct Secondary<'s> {
+    pub(super) gaps: &'s Gaps,
+    pub(super) scope: &'s Scope,
+    pub(super) marker: Marker,
+}
+
+/// Adds to `leftovers` the entries that have to be queued after the commit.
 pub(crate) fn update(
     shard: &Shard,
     edit: &mut Edit<'_, Tables>,
     changes: &[RecordChange],
     secondary: &Catalog,
+    leftovers: &mut Vec<Leftover>,
 ) -> Result<(), ReadError> {
     let (mut markers, exists) = (Vec::new(), shard.indexes.exists.load(Ordering::Relaxed));
     for change in changes {
@@ -56,10 +65,15 @@ pub(crate) fn update(
         let values = secondary.of_bucket(&name).iter().map(Arc::clone).map(Scope::Values);
         for scope in group.into_iter().chain(bucket).chain([Scope::Cache(name.clone())]).chain(values) {
             let marker = marker(edit, &scope, &mut markers)?;
-            let update = if matches!(scope, Scope::Values(_)) { update_values } else { update_entry };
-            if let Some(marker) = marker
-                && !update(edit, &shard.indexes.gaps, &scope, marker, change)?
-            {
+            let is_intact = match (marker, &scope) {
+                (None, _) => true,
+                (Some(marker), Scope::Values(definition)) => {
+                    let index = Secondary { gaps: &shard.indexes.gaps, scope: &scope, marker };
+                    index.update(edit, definition, change, leftovers)?
+                }
+                (Some(marker), _) => update_entry(edit, &shard.indexes.gaps, &scope, marker, change)?,
+            };
+            if !is_intact {
                 edit.delete(TREES, &scope.marker_key());
                 shard.report_damaged_index();
             }
@@ -72,7 +86,7 @@ pub(crate) fn update(
     Ok(())
 }
 
-fn marker(
+pub(super) fn marker(
     edit: &Edit<'_, Tables>,
     scope: &Scope,
     known: &mut Vec<(Scope, Option<Marker>)>,
@@ -105,34 +119,50 @@ fn update_entry(
     write_entry(edit, gaps, is_sampled.then_some(scope), key, value.filter(|_| after.is_some()))
 }
 
-/// The same for the entries of a secondary index. Those of a damaged record stay until a scrub; queries ignore them.
-fn update_values(
-    edit: &mut Edit<'_, Tables>,
-    gaps: &Gaps,
-    scope: &Scope,
-    marker: Marker,
-    RecordChange { key, before, after }: &RecordChange,
-) -> Result<bool, ReadError> {
-    let [before, after] =
-        [before, after].map(|it| it.as_deref().and_then(|it| Some((it, record::summary(key, it).ok()?))));
-    if before.zip(after).is_some_and(|((old, _), (new, _))| record::values(old).eq(record::values(new))) {
-        return Ok(true);
-    }
-    let entries = |it: Option<(&[u8], Summary<'_>)>, marker| {
-        it.map_or_else(Vec::new, |(record, summary)| scope.entries(key, (record, &summary), marker))
-    };
-    // Only some ranges were pruned up to the marker's time.
-    let mut obsolete: BTreeMap<_, _> = entries(before, Marker { pruned_until: 0, ..marker }).into_iter().collect();
-    let mut added = entries(after, marker);
-    added.retain(|(key, value)| obsolete.remove(key).is_none_or(|old| old != *value));
-    let sampled = key.0[31].is_multiple_of(GAP_SAMPLING).then_some(scope);
-    let added = added.into_iter().map(|(key, value)| (key, Some(value)));
-    for (key, value) in added.chain(obsolete.into_keys().map(|key| (key, None))) {
-        if !write_entry(edit, gaps, sampled, key, value)? {
-            return Ok(false);
+impl Secondary<'_> {
+    /// Like [`update_entry`]. The entries of a damaged record stay until a scrub; queries ignore them.
+    fn update(
+        &self,
+        edit: &mut Edit<'_, Tables>,
+        definition: &Arc<Definition>,
+        RecordChange { key, before, after }: &RecordChange,
+        leftovers: &mut Vec<Leftover>,
+    ) -> Result<bool, ReadError> {
+        let before = before.as_deref().filter(|record| record::verify(key, record).is_ok());
+        for (entry, change) in definition.changes(before, after.as_deref()) {
+            if change == EntryChange::Leave {
+                leftovers.push(Leftover { definition: Arc::clone(definition), entry });
+            } else if !self.change(edit, key, &entry, change)? {
+                return Ok(false);
+            }
         }
+        Ok(true)
     }
-    Ok(true)
+
+    /// Changes one entry. Returns false if it or a neighbor is damaged.
+    pub(super) fn change(
+        &self,
+        edit: &mut Edit<'_, Tables>,
+        store_key: &StoreKey,
+        entry: &[u8],
+        change: EntryChange,
+    ) -> Result<bool, ReadError> {
+        let key = self.scope.key_of_entry(entry);
+        let expires = match change {
+            EntryChange::Put(expires) => Some(expires),
+            EntryChange::Remove => None,
+            EntryChange::Extend(expires) => match edit.get(TREES, &key)? {
+                Some(old) if !is_sound(&key, &old) => return Ok(false),
+                Some(old) if Entry::decode(&old).is_some_and(|old| outlasts(old.expires, expires)) => return Ok(true),
+                Some(_) | None => Some(expires),
+            },
+            EntryChange::Leave => return Ok(true),
+        };
+        let expires = expires.filter(|expires| !self.marker.has_pruned(*expires));
+        let value = expires.map(|expires| Entry::encode_secondary(&key, store_key, expires, entry));
+        let sampled = store_key.0[31].is_multiple_of(GAP_SAMPLING).then_some(self.scope);
+        write_entry(edit, self.gaps, sampled, key, value)
+    }
 }
 
 /// Puts or deletes an entry, unless it or a neighbor is damaged. `sampled` is its scope if a gap is to be searched for.

@@ -10,7 +10,7 @@ use crate::{
     format::changeset::Changeset,
     index::jobs::STEP_TIME,
     lmdb::space::{Pressure, SpaceNeeded},
-    wal::abort_reason::AbortReason,
+    wal::{abort_reason::AbortReason, edit::Edit},
 };
 
 /// Number of deleted index entries that listings must have skipped to trigger a checkpoint (memtable flush). Skipping
@@ -39,13 +39,22 @@ impl Writer {
             let committed = changes.map_err(AbortReason::from).and_then(|changes| self.commit_entries(changes));
             committed.map_err(|aborted| drop(self.outcome_of(aborted))).is_ok()
         });
-        has_indexed || has_ranked == Ok(true) || can_read && gaps.has_work()
+        let has_settled =
+            shard.has_to_settle() && self.settle().map_err(|aborted| drop(self.outcome_of(aborted))).is_ok();
+        has_indexed || has_settled || has_ranked == Ok(true) || can_read && gaps.has_work()
     }
 
     /// Returns the number of table entries to reserve space for per write. An item can be in its group's, its bucket's
     /// and its cache's index. What secondary indexes need beyond that is reserved once the changes are known.
     pub(super) fn entries_per_write(&self) -> usize {
         if self.shard.indexes.exists.load(Ordering::Relaxed) { 4 } else { 1 }
+    }
+
+    fn settle(&mut self) -> Result<(), AbortReason> {
+        let shard = Arc::clone(&self.shard);
+        let mut edit = Edit::begin(&shard.tables).map_err(AbortReason::by_engine)?;
+        shard.settle(&mut edit)?;
+        self.commit_entries(edit.finish())
     }
 
     fn commit_entries(&mut self, changes: Changeset) -> Result<(), AbortReason> {

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     ident::StoreKey,
-    index::Catalog,
+    index::{Catalog, upkeep::Leftover},
     merkle::{Change, MerkleTree},
     peer::TreePath,
     replica::{PartitionRow, RecordOutline, RowError, Rows, SplitCounts},
@@ -91,6 +91,7 @@ pub(super) struct ShardRows<'e> {
     records: Vec<RecordChange>,
     /// The secondary indexes that the shard may have.
     secondary: Arc<Catalog>,
+    leftovers: Vec<Leftover>,
     /// By how much buckets grow.
     sizes: BucketSizes,
     /// Like `sizes`, but only for the records that a running recount has already covered.
@@ -120,6 +121,7 @@ impl<'e> ShardRows<'e> {
             unindexed: Vec::new(),
             records: Vec::new(),
             secondary: Arc::clone(&shard.indexes.maintained.lock()),
+            leftovers: Vec::new(),
             sizes: BucketSizes::default(),
             recounted: BucketSizes::default(),
             counted: None,
@@ -223,7 +225,7 @@ impl<'e> ShardRows<'e> {
 
     /// To be called after the last change of a record.
     pub(super) fn update_indexes(&mut self) -> Result<(), RowsError> {
-        index_updates::update(self.shard, &mut self.edit, &self.unindexed, &self.secondary)?;
+        index_updates::update(self.shard, &mut self.edit, &self.unindexed, &self.secondary, &mut self.leftovers)?;
         self.shard.rankings.retain_ranked(&mut self.unindexed);
         self.records.append(&mut self.unindexed);
         Ok(())
@@ -258,8 +260,8 @@ impl<'e> ShardRows<'e> {
 
     /// What is to be committed to the tables, and what that changes for readers.
     pub(super) fn finish(self) -> (Changeset, CommitEffects) {
-        let Self { edit, changed: rows, changes, checkpoint, dropped, created, records, .. } = self;
-        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created, records })
+        let Self { edit, changed: rows, changes, checkpoint, dropped, created, records, leftovers, .. } = self;
+        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created, records, leftovers })
     }
 
     /// Calls `visit` for the records from one key to another, up to `most` of them.

@@ -12,6 +12,7 @@ use std::{
 };
 
 use dynamo::{
+    index::upkeep::Leftover,
     layout::View,
     merkle::{Change, MerkleTree},
     replica::{PartitionRow, WriteOperation},
@@ -104,6 +105,8 @@ pub(crate) struct CommitEffects {
     pub(crate) created: Vec<(PartitionId, MerkleTree)>,
     /// The changes that rankings need.
     pub(crate) records: Vec<RecordChange>,
+    /// The entries of strong keys that it has kept, although their records no longer need them.
+    pub(crate) leftovers: Vec<Leftover>,
 }
 
 /// Measurements of a shard's writer.
@@ -226,6 +229,7 @@ impl Shard {
     /// Shows readers what a commit has changed. To be called before the commit is acknowledged.
     pub(crate) fn publish(&self, committed: &CommitEffects) {
         self.rankings.update(&committed.records);
+        committed.leftovers.iter().for_each(|leftover| self.indexes.leftovers.lock().leave(leftover.clone()));
         let is_news = !committed.dropped.is_empty() || {
             let known = self.views.read();
             let differs =

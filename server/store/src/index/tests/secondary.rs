@@ -5,15 +5,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dynamo::{
     group::Query,
-    index::{Catalog, Definition},
+    ident::OpId,
+    index::{Catalog, Definition, upkeep::Leftover},
     operation::Address,
     random::Random,
     record,
-    version::Content,
+    replica::WriteOperation,
+    version::{
+        Content, Object, Version,
+        register::{Ballot, Register},
+    },
 };
 
 use super::{Fixture, Scope, name, value, wait_until};
-use crate::{EntryWalk, IndexIncomplete};
+use crate::{
+    EntryWalk, IndexIncomplete,
+    tests::{BITS, view},
+};
 
 fn tags() -> Arc<Definition> {
     let fields = vec!["tags".to_owned(), "at".to_owned()];
@@ -143,4 +151,56 @@ fn the_scrub_restores_a_lost_entry_and_a_damaged_one_is_never_served() {
     node.harm(&prefix, 2, |_, value| value[0] ^= 1);
     assert_eq!(node.page_through(50, false), Err(IndexIncomplete));
     node.check_entries(50);
+}
+
+#[test]
+fn a_replaced_entry_of_a_strong_key_outlives_scrubs_and_restarts_until_it_is_cleared() {
+    let (mut node, address) = (Fixture::new(), order(1));
+    node.want(&[tags()]);
+    node.settle();
+    let mut ballot = Ballot::default();
+    for tag in ["unpaid", "paid"] {
+        ballot = ballot.next(1);
+        let content = value(format!(r#"{{"tags": "{tag}"}}"#));
+        let version = Version { dot: ballot.dot(), op_id: OpId::NONE, clock: 1, expires: 0, content };
+        let record = record::encode(&address, &Object::register_of(Some(version), Register::default())).into();
+        let store_key = address.store_key;
+        node.write([WriteOperation::Vote { view: view(store_key.id().prefix(BITS)), store_key, record }]);
+    }
+    let [paid, unpaid] = <[Bytes; 2]>::try_from(node.page_through(9, false).unwrap()).unwrap();
+    let leftovers = [Leftover { definition: tags(), entry: unpaid.to_vec() }];
+    assert_eq!(node.store.take_leftovers(9), leftovers);
+
+    node = node.reopen(1 << 20);
+    assert_eq!(node.store.take_leftovers(9), []);
+    node.store.scrub_indexes();
+    node.settle();
+    assert_eq!(node.page_through(9, false), Ok(vec![paid.clone(), unpaid]));
+    assert_eq!(node.store.take_leftovers(9), leftovers);
+    node.store.clear_leftovers(leftovers.to_vec());
+    wait_until("the leftover is removed", || node.page_through(9, false) == Ok(vec![paid.clone()]));
+}
+
+#[test]
+fn a_confirmed_epoch_survives_a_restart_but_not_another_build() {
+    let mut node = Fixture::new();
+    node.want(&[tags()]);
+    node.edit_orders(&mut Random::new(5), 150, 100);
+    node.settle();
+    let confirm = |node: &Fixture, epoch| {
+        let (build, _) = node.store.index_build(&tags()).unwrap();
+        node.store.confirm_index(&tags(), build, epoch);
+        wait_until("it is stored", || node.store.index_build(&tags()) == Some((build, epoch)));
+    };
+    confirm(&node, 7);
+    node = node.reopen(1 << 20);
+    let (first, epoch) = node.store.index_build(&tags()).unwrap();
+    assert_eq!(epoch, 7);
+
+    node.harm(&Scope::Values(tags()).prefix(), 2, |key, _| key.clear());
+    node.store.scrub_indexes();
+    node.settle();
+    node.store.confirm_index(&tags(), first, 8);
+    assert!(node.store.index_build(&tags()).is_some_and(|(build, epoch)| build != first && epoch == 0));
+    confirm(&node, 9);
 }

@@ -13,7 +13,7 @@ use dynamo::{
     upgrade::Feature,
 };
 use schema::indexes::{IndexInfo, IndexesReply, IndexesRequest};
-use server::{membership::unblocked, rpc::indexes::report_blockers};
+use server::{membership::unblocked, worker::NodeIndexes};
 use tokio::time::timeout;
 
 use super::Admin;
@@ -40,13 +40,11 @@ impl Admin {
         if let (Some(caller), Some(bucket)) = (&self.caller, bucket.as_deref().filter(|bucket| !is_user(bucket))) {
             caller.check(Role::Read, bucket)?;
         }
-        report_blockers(&self.driver);
-        let (node, catalog) = (&self.driver.node, self.driver.node.membership.indexes());
+        let (owner, catalog) = (NodeIndexes(&self.driver), self.driver.node.membership.indexes());
+        owner.report_blockers();
         let is_listed = |index: &Definition| bucket.as_ref().is_none_or(|name| *name == index.bucket);
         let listed = catalog.iter().filter(|index| is_listed(index) && is_user(&index.bucket));
-        Ok(listed
-            .map(|index| (index.bucket.clone(), IndexInfo::new(index, node.store.index_progress(index))))
-            .collect())
+        Ok(listed.map(|index| (index.bucket.clone(), IndexInfo::new(index, owner.progress(index)))).collect())
     }
 
     /// The caller must own their bucket.
