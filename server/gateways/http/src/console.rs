@@ -39,6 +39,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("expiry.js"),
     script!("forms.js"),
     script!("hot-keys.js"),
+    script!("indexes.js"),
     script!("limits.js"),
     script!("load.js"),
     script!("names.js"),

@@ -186,7 +186,7 @@ export function decodeKey(text) {
 /** Browsers take these for steps in a path, however they are encoded. */
 const isStep = (name) => name === '.' || name === '..';
 
-/** @import { Scope } from './types.js' */
+/** @import { Index, IndexQuery, KeyPage, Scope } from './types.js' */
 
 /** @param {Scope} scope */
 function pathOf({ bucket, group }) {
@@ -221,6 +221,11 @@ export async function listKeys(scope, { prefix, after, limit, groups, signal }) 
   const query = new URLSearchParams({ limit, ...(prefix && { prefix }), ...(after && { after }), ...(groups && { groups }) });
   // A prefix that few keys have takes a look at all of them.
   const { text } = await request('GET', `${pathOf(scope)}/keys?${query}`, { timeout: 300_000, signal });
+  return pageOf(text);
+}
+
+/** @type {(text: string) => KeyPage} */
+function pageOf(text) {
   const lines = text.split('\n').filter(Boolean).map((line) => JSON.parse(line));
   const last = lines.pop();
   if (last?.error) {
@@ -254,6 +259,35 @@ export async function listRanking(scope, { after, limit, signal }) {
 /** The number of a ranking's members. Fails if the group is not a ranking. */
 export async function countRanking(scope) {
   return JSON.parse((await request('GET', `${pathOf(scope)}/ranking/count?timeout=30s`, { timeout: 60_000 })).text).count;
+}
+
+/** @type {(scope: Scope) => Promise<Index[]>} */
+export const listIndexes = async (scope) => (await get(`${pathOf(scope)}/indexes`)).indexes;
+
+/** @param {IndexQuery} query */
+function pathOfIndex({ scope, index }) {
+  if (isStep(index)) {
+    throw new Problem({ detail: 'a browser cannot query an index with this name; use the `quorate` command' });
+  }
+  return `${pathOf(scope)}/indexes/${encodeURIComponent(index)}`;
+}
+
+/**
+ * A page of a query's results, in the form of `listKeys`.
+ * @param {IndexQuery} query
+ * @param {{ after: string | null, limit: number }} options
+ */
+export async function queryIndex(query, { after, limit }) {
+  const paging = Object.entries({ limit, ...(after && { after }), ...(query.reverse && { reverse: true }) });
+  const parameters = new URLSearchParams([...query.range, ...paging]);
+  return pageOf((await request('GET', `${pathOfIndex(query)}/keys?${parameters}`, { timeout: 60_000 })).text);
+}
+
+/** @type {(query: IndexQuery) => Promise<number>} */
+export async function countIndex(query) {
+  // Counting takes time in proportion to its result.
+  const { text } = await request('GET', `${pathOfIndex(query)}/count?${new URLSearchParams(query.range)}`, { timeout: 300_000 });
+  return JSON.parse(text).count;
 }
 
 /** All siblings of a key, with the context that a write needs to replace them. */

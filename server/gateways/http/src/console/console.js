@@ -15,6 +15,7 @@ import { action, bytes, clockTime, count, duration, el, entry, facts, patch, pro
 import { disk } from './disk.js';
 import { confirmDiscard, drawEditor, hasChanges, modeButtons, newEditor, reloaded } from './editor.js';
 import { hotKeys } from './hot-keys.js';
+import { drawIndexes, drawResults, openIndexes, refreshIndexes } from './indexes.js';
 import { load as loadView } from './load.js';
 import { isRanking, protectRanking } from './rankings.js';
 import { regions } from './regions.js';
@@ -334,6 +335,7 @@ function forgetKeys() {
   keys.stop?.abort();
   Object.assign(keys, {
     buckets: null, bucket: null, group: '', listing: null, prefix: '', list: null, key: '', found: null, editor: null, modes: {}, stop: null,
+    indexes: null,
   });
 }
 
@@ -418,8 +420,10 @@ function openKeys() {
     return;
   }
   if (bucket !== keys.bucket || group !== keys.group) {
+    // The results of a query lead into the bucket's groups, and stay there.
+    const indexes = bucket === keys.bucket ? keys.indexes : bucket && openIndexes(app, bucket);
     forgetKeys();
-    Object.assign(keys, { bucket, group });
+    Object.assign(keys, { bucket, group, indexes });
     if (bucket) {
       loadList();
     }
@@ -449,8 +453,9 @@ function drawKeys() {
   const here = steps.map(([name, href], at) => (at < steps.length - 1 ? [el('a', { href }, name), ' / '] : el('span', {}, name)));
   return [
     el('nav.path', { 'aria-label': 'Breadcrumb' }, el('a', { href: '#keys' }, 'Buckets'), ' / ', here),
-    el(`div.keys${keys.key ? '.has-key' : ''}`, {},
-      el('section.card.list', { 'aria-label': 'Keys' }, drawList()),
+    drawIndexes(app, keys.indexes, keys.group),
+    el(`div.keys${keys.key ? '.has-key' : ''}`, { 'data-key': 'keys' },
+      el('section.card.list', { 'aria-label': 'Keys' }, drawResults(app, keys.indexes, drawListed) ?? drawList()),
       el('section.key', { 'aria-label': 'Key' },
         keys.key ? answered(keys.found, drawKey) : el('p.loading', {}, mayEdit(app, keys.bucket) ? 'Select a key, or create a new one.' : 'Select a key.'))),
   ];
@@ -517,28 +522,34 @@ function drawList() {
     action('.small', () => choose(listing), title, { 'aria-pressed': String(listing === (keys.listing ?? 'keys')) }));
   const empty = keys.group ? 'This group has no items.' : `This bucket has no ${keys.listing === 'all' ? '' : 'plain '}keys.`;
   const order = byScore ? 'highest score first' : `in ${keys.group ? 'key' : 'ring'} order`;
-  const item = ({ group, key, siblings, bytes: size, score }, at) => {
-    const [href, isHere] = [link({ bucket: keys.bucket, group }, key), group === keys.group];
-    return el('li', { 'data-key': href }, el('a', { href, 'aria-current': isHere && encodeKey(key) === keys.key && 'true' },
-      byScore && el('small', {}, `${count(at + 1)}.`),
-      el('span.text', {}, !isHere && [groupName(group), ' / '], nameOf(key)),
-      siblings > 1 && badge('warning', `${siblings} siblings`), el('small', {}, score ?? bytes(size))));
+  const refresh = () => {
+    loadList();
+    refreshIndexes(app, keys.indexes);
   };
   return [
     el('header', {}, el('div.modes', { role: 'group', 'aria-label': 'Listing' }, choices), action('.small', openGroup, 'Open group…')),
-    el('div.buttons', {}, mayEdit(app, keys.bucket) && action('.primary', newKey, 'New key…'), refreshButton(keys.list, () => loadList())),
+    el('div.buttons', {}, mayEdit(app, keys.bucket) && action('.primary', newKey, 'New key…'), refreshButton(keys.list, refresh)),
     !byScore && el('form.inline', { onsubmit: filter, 'data-key': `filter ${link(keys)}` },
       entry({ name: 'prefix', 'aria-label': 'Prefix', placeholder: 'Prefix', value: keys.prefix }),
       el('button', { type: 'submit' }, 'Filter'),
       keys.prefix && action('', clear, 'Clear')),
     answered(keys.list, ({ keys: found, next }) => [
-      el('ul', {}, found.map(item)),
+      el('ul', {}, found.map(drawListed)),
       found.length === 0 && el('p.quiet', {}, keys.prefix ? `No keys start with “${keys.prefix}”.` : empty),
       next && action('', () => loadList(true), keys.list.isBusy ? 'Loading…' : `Next ${PAGE}`, { disabled: keys.list.isBusy }),
       found.length > 0 && el('small.quiet', {}, `${several(found.length, byScore ? 'member' : 'key')}${next ? ' so far' : ''}`,
         keys.prefix && ` with the prefix “${keys.prefix}”`, `, ${order}`),
     ]),
   ];
+}
+
+/** An array can put a key into the results of a query more than once, so a row's identity includes its position. */
+function drawListed({ group, key, siblings, bytes: size, score }, at) {
+  const [href, isHere] = [link({ bucket: keys.bucket, group }, key), group === keys.group];
+  return el('li', { 'data-key': `${at} ${href}` }, el('a', { href, 'aria-current': isHere && encodeKey(key) === keys.key && 'true' },
+    score !== undefined && el('small', {}, `${count(at + 1)}.`),
+    el('span.text', {}, group && (!isHere || keys.indexes.results) ? [groupName(group), ' / '] : null, nameOf(key)),
+    siblings > 1 && badge('warning', `${siblings} siblings`), el('small', {}, score ?? bytes(size))));
 }
 
 function openGroup() {

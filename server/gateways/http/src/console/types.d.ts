@@ -205,6 +205,24 @@ export type Sibling = { bytes: Uint8Array; type?: string; expires: string | null
 export type Expiry = { ttl?: string; expires_at?: string };
 export type Mode = 'text' | 'hex' | 'base64';
 
+/** A key in a list. `group` is percent-encoded, and empty for a plain key. */
+export type Listed = { group: string; key: Uint8Array; siblings: number; bytes: number };
+export type KeyPage = { keys: Listed[]; next: string | null };
+
+export type Index = { name: string; fields: string[]; grouped: boolean; ready: boolean; progress: number };
+/** `range` has the parameters `equal`, `start` and `end`, as pairs of name and value. */
+export type IndexQuery = { scope: Scope; index: string; range: string[][]; reverse: boolean };
+
+/** The indexes of the open bucket, and the answers to the form of the chosen one. */
+export interface IndexPanel {
+  bucket: string;
+  list: Feed<Index[]>;
+  listedAt: number;
+  chosen?: string | undefined;
+  results?: { query: IndexQuery; pages: Feed<KeyPage> } | undefined;
+  count?: Feed<number> | undefined;
+}
+
 export interface Editor {
   /** The last valid content of the field. */
   value: Uint8Array;
