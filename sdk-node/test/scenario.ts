@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, codecs, Context, DELETE, Lock, QuorateError, Session, UNCHANGED } from 'quorate';
-import type { Bucket, ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Ranking, Scanned, ScanPosition, Watch } from 'quorate';
+import type { Bucket, ClientOptions, Codec, ConflictRule, Index, Keyspace, LockOptions, Ranking, Scanned, ScanPosition, Watch } from 'quorate';
 
 import * as pattern from './pattern.js';
 import type { Fields, Json } from './pattern.js';
@@ -45,13 +45,17 @@ const CALLS: Record<string, string[]> = {
   set: ['key', 'call', 'members', 'ttl_ms', 'idempotency_key'],
   map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'changes', 'ttl_ms', 'idempotency_key'],
   list: ['prefix', 'start', 'end', 'after', 'limit', 'reverse', 'values'],
+  iterate: ['reverse', 'values', 'page_size'],
+  index: ['name', 'call', 'equal', 'start', 'end', 'reverse', 'limit', 'after', 'page_size'],
+  indexes: [],
+  drop_index: ['name'],
   count: [],
   trim: ['keep_last'],
   clear: [],
   ranking: ['key', 'call', 'member', 'by', 'score', 'count', 'limit', 'after', 'expires_at_ms', 'idempotency_key'],
   scan: ['values', 'prefix', 'segment', 'after', 'limit'],
   scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
-  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression', 'feed', 'deletion_protection'],
+  ensure_bucket: ['conflict_rule', 'max_bytes', 'when_full', 'compression', 'feed', 'deletion_protection', 'indexes', 'group_indexes'],
   feed: ['since', 'existing', 'segment'],
   buckets: [],
   empty_bucket: [],
@@ -77,7 +81,9 @@ const OPTIONS: Record<string, string> = {
   renew_ms: 'renewMs',
   values: 'values',
   limit: 'limit',
+  page_size: 'pageSize',
   reverse: 'reverse',
+  equal: 'equal',
   idempotency_key: 'idempotencyKey',
   return_errors: 'returnErrors',
 };
@@ -241,7 +247,9 @@ export class Scenario {
     if (step.expires_at_ms !== undefined) options.expiresAt = new Date(Number(step.expires_at_ms));
     if (step.segment !== undefined) options.segment = step.segment;
     if (step.after !== undefined) options.after = this.#cursor(String(step.after));
-    for (const bound of ['prefix', 'start', 'end'].filter((field) => field in step)) options[bound] = pattern.data(step[bound]);
+    for (const bound of ['prefix', 'start', 'end'].filter((field) => field in step)) {
+      options[bound] = name === 'index' ? step[bound] : pattern.data(step[bound]);
+    }
     const keys = (): Array<string | Buffer> => (step.keys as Json[]).map(pattern.data);
     const calls: Record<string, () => Promise<unknown>> = {
       get: () => bucket.get(pattern.data(step.key), options),
@@ -258,7 +266,14 @@ export class Scenario {
       counter: () => dataType(bucket, step, options),
       set: () => dataType(bucket, step, options),
       map: () => dataType(bucket, step, options),
-      list: () => this.#list(whole.group(pattern.data(step.group)), step, options),
+      list: async () => this.#page(await whole.group(pattern.data(step.group)).list(options), step),
+      iterate: () => this.#allPages(whole.group(pattern.data(step.group)).iterate(options), step),
+      index: () => this.#query(bucket.index(String(step.name)), step, options),
+      indexes: async () => {
+        const listed = await whole.indexes();
+        return valued(listed.map((it) => ({ name: it.name, fields: [...it.fields], is_grouped: it.isGrouped, is_ready: it.isReady })));
+      },
+      drop_index: () => whole.dropIndex(String(step.name)).then(done),
       count: () => whole.group(pattern.data(step.group)).count(options),
       trim: () => whole.group(pattern.data(step.group)).trim({ ...options, keepLast: Number(step.keep_last) }),
       clear: () => whole.group(pattern.data(step.group)).clear(options),
@@ -273,6 +288,8 @@ export class Scenario {
           compression: step.compression,
           feed: step.feed,
           deletionProtection: step.deletion_protection,
+          indexes: step.indexes,
+          groupIndexes: step.group_indexes,
         };
         return client.ensureBucket(whole.name, { ...options, ...storage, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done);
       },
@@ -396,8 +413,25 @@ export class Scenario {
     return pattern.scan(keys);
   }
 
-  async #list(group: Group, step: Step, options: ListOptions): Promise<Fields> {
-    const { items, next } = await group.list(options);
+  async #query(index: Index, step: Step, options: Record<string, unknown>): Promise<unknown> {
+    switch (step.call) {
+      case 'list':
+        return this.#page(await index.list(options), step);
+      case 'iterate':
+        return this.#allPages(index.iterate(options), step);
+      case 'count':
+        return index.count(options);
+    }
+    throw new Slip(`an index has no method ${step.call}`);
+  }
+
+  async #allPages(all: AsyncIterable<Scanned>, step: Step): Promise<Fields> {
+    const items: Scanned[] = [];
+    for await (const item of all) items.push(item);
+    return this.#page({ items, next: null }, step);
+  }
+
+  #page({ items, next }: { items: readonly Scanned[]; next: string | null }, step: Step): Fields {
     this.#saveCursor(step, next ?? undefined);
     const values = items.map(({ found }) => (found === undefined ? null : pattern.show(found.value)));
     const contents = items.map(({ content }) => pattern.content(content));

@@ -7,6 +7,7 @@ A step that is not understood fails: a scenario with a slip of the pen shall not
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import functools
 import json
 import time
@@ -37,6 +38,13 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "set": ({"key", "call", "members", "ttl_ms", "idempotency_key"}, ("ttl", "idempotency_key", "level", "timeout")),
     "map": ({"key", "call", "field", "fields", "value", "by", "count", "changes", "ttl_ms", "idempotency_key"}, ("by", "count", "ttl", "idempotency_key", "level", "timeout")),
     "list": ({*LIST}, (*LIST, "level", "r", "timeout")),
+    "iterate": ({"reverse", "values", "page_size"}, ("reverse", "values", "page_size", "level", "timeout")),
+    "index": (
+        {"name", "call", "equal", "start", "end", "reverse", "limit", "after", "page_size"},
+        ("reverse", "limit", "after", "page_size", "level", "timeout"),
+    ),
+    "indexes": (set(), ()),
+    "drop_index": ({"name"}, ()),
     "count": (set(), ("level", "timeout")),
     "trim": ({"keep_last"}, ("keep_last", "level", "timeout")),
     "clear": (set(), ("level", "timeout")),
@@ -45,8 +53,8 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
         ("member", "by", "score", "count", "limit", "after", "expires_at", "idempotency_key", "level", "timeout"),
     ),
     "ensure_bucket": (
-        {"conflict_rule", "max_bytes", "when_full", "compression", "feed", "deletion_protection"},
-        ("conflict_rule", "level", "max_bytes", "when_full", "compression", "feed", "deletion_protection"),
+        {"conflict_rule", "max_bytes", "when_full", "compression", "feed", "deletion_protection", "indexes", "group_indexes"},
+        ("conflict_rule", "level", "max_bytes", "when_full", "compression", "feed", "deletion_protection", "indexes", "group_indexes"),
     ),
     "buckets": (set(), ()),
     "empty_bucket": (set(), ()),
@@ -206,13 +214,30 @@ class Scenario:
         if name in ("counter", "set", "map", "ranking"):
             expiry = {"expires_at": given.pop("expires_at")} if "expires_at" in given else {}
             return await self._datatype(method(*arguments, **expiry), step, given)
+        if name == "index":
+            return await self._query(method(*arguments), step, given)
+        if name == "indexes":
+            listed = await self._called(method)
+            return pattern.Value([{**dataclasses.asdict(info), "fields": list(info.fields)} for info in listed])
+        if name == "drop_index":
+            await self._called(method, *arguments)
+            return pattern.Done("done")
+        if name == "iterate":
+            return quorate.Page(await self._collected(method, **given), None)
         if name == "get_value":
             return pattern.Value(await self._called(method, *arguments, **given))
         if name not in ("scan", "scan_all"):
             return await self._called(method, *arguments, **given)
-        if self._blocking:
-            return pattern.Scan(await asyncio.to_thread(lambda: list(method(**given))))
-        return pattern.Scan([scanned async for scanned in method(**given)])
+        return pattern.Scan(await self._collected(method, **given))
+
+    async def _query(self, index: Any, step: dict[str, Any], options: dict[str, Any]) -> Any:
+        if not hasattr(index, step["call"]):
+            raise Slip(f"an index has no method {step['call']}")
+        method, equal = getattr(index, step["call"]), step.get("equal", ())
+        options = {**options, "start": step.get("start"), "end": step.get("end")}
+        if step["call"] == "iterate":
+            return quorate.Page(await self._collected(method, *equal, **options), None)
+        return await self._called(method, *equal, **options)
 
     async def _datatype(self, handle: Any, step: dict[str, Any], options: dict[str, Any]) -> Any:
         if not hasattr(handle, step["call"]):
@@ -286,6 +311,8 @@ class Scenario:
         match name:
             case "put":
                 return [pattern.data(step["key"]), step["value"] if "codec" in step else pattern.data(step["value"])]
+            case "index" | "drop_index":
+                return [step["name"]]
             case "expire":
                 return [pattern.data(step["key"]), self._option("ttl", step)]
             case "compare_and_set":
@@ -340,6 +367,11 @@ class Scenario:
             return await asyncio.to_thread(method, *arguments, **options)
         return await method(*arguments, **options)
 
+    async def _collected(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> list[Any]:
+        if self._blocking:
+            return await asyncio.to_thread(lambda: list(method(*arguments, **options)))
+        return [item async for item in method(*arguments, **options)]
+
     def _saved(self, name: str) -> quorate.Context:
         if name not in self._contexts:
             raise Slip(f"no context was saved as {name}")
@@ -348,9 +380,9 @@ class Scenario:
     def _save(self, step: dict[str, Any], context: object) -> None:
         if isinstance(context, pattern.Done) or step["do"] == "feed":
             return
-        if step["do"] in ("list", "scan", "scan_all") or isinstance(context, quorate.RankingPage):
-            listed: Any = context
-            cursor = listed.next if step["do"] in ("list", "ranking") else listed.keys and listed.keys[-1].cursor
+        listed: Any = context
+        if step["do"] in ("scan", "scan_all") or isinstance(context, (quorate.Page, quorate.RankingPage)):
+            cursor = listed.keys and listed.keys[-1].cursor if step["do"] in ("scan", "scan_all") else listed.next
             if "save" in step and cursor:
                 self._cursors[step["save"]] = cursor
         elif isinstance(context, (quorate.Lock, quorate.AsyncLock)):

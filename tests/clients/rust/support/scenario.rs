@@ -9,6 +9,7 @@ pub(crate) mod results;
 
 mod calls;
 mod data;
+mod indexes;
 
 use std::{
     collections::HashMap,

@@ -108,7 +108,10 @@ impl Scenario<'_> {
             "ranking" => self.ranking(step, &client, &bucket).await,
             "touch" => self.touch(step, &bucket).await,
             "expire" => self.expire(step, &bucket).await,
-            "list" => self.list(step, &bucket).await,
+            "list" | "iterate" => self.list(name, step, &bucket).await,
+            "index" => self.index(step, &bucket).await,
+            "indexes" => self.indexes(step, &bucket).await,
+            "drop_index" => self.drop_index(step, &bucket).await,
             "ensure_bucket" | "buckets" | "empty_bucket" | "drop_bucket" => {
                 self.manage(name, step, &client, &bucket).await
             }

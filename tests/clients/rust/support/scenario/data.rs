@@ -1,12 +1,14 @@
 //! Executes the scenario steps for counters, sets, maps, groups, TTLs, codecs and bucket management.
 
-use quorate::{Bucket, Client, ConflictRule, Error, Stored, types::Edit};
+use futures_util::TryStreamExt;
+use quorate::{Bucket, Client, ConflictRule, Error, Page, Stored, types::Edit};
 use serde_json::{Value, json};
 
 use super::{
     Scenario,
     calls::{Called, level, milliseconds},
-    pattern::{bytes, show},
+    indexes::definitions,
+    pattern::bytes,
     results,
 };
 
@@ -85,8 +87,8 @@ impl Scenario<'_> {
         Ok(stored.map(|stored| results::stored(&stored, &client.ring())))
     }
 
-    pub(super) async fn list(&self, step: &Value, bucket: &Bucket) -> Called {
-        self.check_call(step, &["prefix", "start", "end", "after", "limit", "reverse", "values"])?;
+    pub(super) async fn list(&self, name: &str, step: &Value, bucket: &Bucket) -> Called {
+        self.check_call(step, &["prefix", "start", "end", "after", "limit", "page_size", "reverse", "values"])?;
         let mut list = self.with_defaults(bucket, step)?.group(bytes(&step["group"])?).list();
         for (name, given) in step.as_object().into_iter().flatten() {
             list = match name.as_str() {
@@ -94,26 +96,23 @@ impl Scenario<'_> {
                 "start" => list.start(bytes(given)?),
                 "end" => list.end(bytes(given)?),
                 "after" => list.after(&self.cursor(given)?),
-                "limit" => list.limit(given.as_u64().ok_or("limit is a number")? as usize),
+                "limit" | "page_size" => list.limit(given.as_u64().ok_or("limit is a number")? as usize),
                 "reverse" if given == true => list.reverse(),
                 "values" if given == true => list.values(),
                 _ => list,
             };
         }
-        Ok(list.await.map(|page| {
-            let keys: Vec<Value> = page.items.iter().map(|item| show(&item.key)).collect();
-            let values = page.items.iter().map(|item| Some(show(item.found.as_ref()?.value().ok()?)));
-            let contents = page.items.iter().map(|item| item.content().map(|content| content.to_json()));
-            let shown = json!({
-                "is": "page",
-                "keys": keys,
-                "values": Vec::from_iter(values),
-                "contents": Vec::from_iter(contents),
-                "more": page.next.is_some(),
-            });
-            self.save_cursor(step, page.next);
-            shown
-        }))
+        Ok(match name {
+            "list" => list.await.map(|page| self.page(step, page)),
+            _ => list.stream().try_collect().await.map(|items: Vec<_>| results::page(&items, false)),
+        })
+    }
+
+    /// The result of a step that has read a page, whose cursor it may save.
+    pub(super) fn page(&self, step: &Value, page: Page) -> Value {
+        let shown = results::page(&page.items, page.next.is_some());
+        self.save_cursor(step, page.next);
+        shown
     }
 
     pub(super) async fn whole_group(&self, name: &str, step: &Value, bucket: &Bucket) -> Called {
@@ -165,7 +164,16 @@ impl Scenario<'_> {
     }
 
     pub(super) async fn manage(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        let fields = ["conflict_rule", "max_bytes", "when_full", "compression", "feed", "deletion_protection"];
+        let fields = [
+            "conflict_rule",
+            "max_bytes",
+            "when_full",
+            "compression",
+            "feed",
+            "deletion_protection",
+            "indexes",
+            "group_indexes",
+        ];
         self.check_call(step, &fields)?;
         let done = |_| json!({ "is": "done" });
         Ok(match name {
@@ -188,6 +196,12 @@ impl Scenario<'_> {
                 }
                 if let Some(method) = step["compression"].as_str() {
                     ensure = ensure.compression(method.parse()?);
+                }
+                for (name, fields) in definitions(&step["indexes"]) {
+                    ensure = ensure.index(name, fields);
+                }
+                for (name, fields) in definitions(&step["group_indexes"]) {
+                    ensure = ensure.group_index(name, fields);
                 }
                 level(step)?.into_iter().fold(ensure, |ensure, level| ensure.level(level)).await.map(drop).map(done)
             }

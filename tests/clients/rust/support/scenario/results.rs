@@ -155,6 +155,19 @@ pub(crate) fn scan(mut keys: Vec<Scanned>, layout: &Layout) -> Value {
     json!({ "is": "scan", "keys": keys.iter().map(shown).collect::<Vec<_>>() })
 }
 
+/// The items of a group, or the results of an index query.
+pub(crate) fn page(items: &[Scanned], has_more: bool) -> Value {
+    let values = items.iter().map(|item| Some(show(item.found.as_ref()?.value().ok()?)));
+    let contents = items.iter().map(|item| item.content().map(|content| content.to_json()));
+    json!({
+        "is": "page",
+        "keys": items.iter().map(|item| show(item.name().key)).collect::<Vec<_>>(),
+        "values": Vec::from_iter(values),
+        "contents": Vec::from_iter(contents),
+        "more": has_more,
+    })
+}
+
 pub(crate) fn explanation(explanation: &Explanation) -> Value {
     json!({
         "is": "explanation",
