@@ -14,7 +14,10 @@ import { type Reply, readCount, readTexts } from './reply.js';
 import { rangeOf } from './request.js';
 import { INDEX_COUNT_OPTIONS, INDEX_ITERATE_OPTIONS, INDEX_LIST_OPTIONS } from './unknown-options.js';
 
-/** A JSON scalar, with which a query compares a field. A `Date` is its ISO string, as the JSON codec stores it. */
+/**
+ * A JSON scalar, with which a query compares a field. A `Date` is its ISO string, as `codecs.json` stores it. With a
+ * codec of your own, a `Date` is refused.
+ */
 export type FieldValue = string | number | bigint | boolean | null | Decimal | Date;
 
 /** Options for `index.count`: the entries that a query matches. */
@@ -105,7 +108,9 @@ export class Index<T = Buffer> {
     if (!Array.isArray(equal)) {
       throw wrongType('equal', 'an array of values', equal);
     }
-    return [this.name, Array.from(equal, (value) => scalar('equal', value)), bound('start', start), bound('end', end)];
+    const { codec } = this.#scope.format;
+    const values = Array.from(equal, (value) => scalar('equal', value, codec));
+    return [this.name, values, bound('start', start, codec), bound('end', end, codec)];
   }
 }
 
@@ -149,11 +154,14 @@ function named(option: string, indexes: IndexFields | undefined, isGrouped: bool
   });
 }
 
-function bound(name: string, value: FieldValue | undefined): string | undefined {
-  return value === undefined || value === null ? undefined : scalar(name, value);
+function bound<T>(name: string, value: FieldValue | undefined, codec: Codec<T> | undefined): string | undefined {
+  return value === undefined || value === null ? undefined : scalar(name, value, codec);
 }
 
-function scalar(name: string, value: unknown): string {
+function scalar<T>(name: string, value: unknown, codec: Codec<T> | undefined): string {
+  if (types.isDate(value) && codec !== undefined && codec.encode !== stringifyJson) {
+    throw new TypeError(`${name}: it is unknown how this codec stores a Date; pass the field as it is stored`);
+  }
   const isScalar =
     value === null ||
     ['string', 'boolean', 'bigint'].includes(typeof value) ||

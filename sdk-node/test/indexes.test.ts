@@ -1,9 +1,9 @@
-/** Secondary indexes, and the iterators over all pages. Compiling it checks their types. */
+/** What is particular to Node in secondary indexes: codecs, and the types of arguments. The rest is a scenario. */
 
 import assert from 'node:assert/strict';
 import { after, before, it } from 'node:test';
 
-import { type Client, codecs, InvalidRequestError, type Scanned } from 'quorate';
+import { type Client, codecs, type Scanned } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
 import { NODE_SETTINGS, PATIENT } from './world.js';
@@ -27,50 +27,31 @@ async function names<T>(items: Iterable<Scanned<T>> | AsyncIterable<Scanned<T>>)
   return all;
 }
 
-it('a shop finds its orders', async () => {
-  const now = 10_000.5;
-  const orders = await db.ensureBucket('orders', {
-    codec: codecs.json<{ user: string; status: string; at: number }>(),
-    indexes: { mine: ['user', 'at'], due: ['status', 'at'] },
-  });
-  await orders.put('old', { user: 'ann', status: 'unpaid', at: 1 });
-  await orders.put('new', { user: 'ann', status: 'unpaid', at: now });
-  await orders.put('paid', { user: 'bob', status: 'paid', at: 2 });
+it('a query converts a Date as the JSON codec does, and refuses it with another codec', async () => {
+  const codec = codecs.json<{ at: Date | string }>();
+  const events = await db.ensureBucket('events', { codec, indexes: { at: ['at'] } });
+  await events.putMany([999, 1000, 1001].map((ms) => [`k${ms}`, { at: new Date(ms) }] as const));
+  const { items } = await events.index('at').list({ equal: [new Date(1000)] });
+  assert.deepEqual(
+    items.map(({ found }) => found.value.at),
+    ['1970-01-01T00:00:01.000Z'],
+  );
+  assert.deepEqual(await names(events.index('at').iterate({ start: new Date(1000) })), ['k1000', 'k1001']);
 
-  const page = await orders.index('mine').list({ equal: ['ann'], reverse: true, limit: 20 });
-  assert.deepEqual([page.items.map(({ found }) => found.value.at), page.next], [[now, 1], null]);
-  assert.equal(await orders.index('due').count({ equal: ['unpaid'], end: now - 3600 }), 1);
+  const own = { ...codec, encode: ({ at }: { at: Date | string }) => JSON.stringify({ at: Number(at) }) };
+  const index = db.bucket('events', { codec: own }).index('at');
+  await assert.rejects(index.count({ end: new Date(1000) }), /^TypeError: end: it is unknown how this codec stores/);
 });
 
-it('an index of existing values is read in pages, and dropped', async () => {
-  const bucket = db.bucket('paged', { codec: codecs.json<{ owner: string | null; at: Date }>() });
-  await bucket.putMany([0, 1, 2, 3, 4].map((n) => [`k${n}`, { owner: null, at: new Date(n) }] as const));
-  await bucket.put('owned', { owner: 'ann', at: new Date(3) });
-  await db.ensureBucket('paged', { indexes: { owner: ['owner', 'at'] } });
-  const info = { name: 'owner', fields: ['owner', 'at'], isGrouped: false, isReady: true, progress: 1 };
-  assert.deepEqual(await bucket.indexes(), [info]);
-
-  const [index, range] = [bucket.index('owner'), { equal: [null], start: new Date(2) }];
-  const first = await index.list({ ...range, limit: 2 });
-  const second = await index.list({ ...range, limit: 2, after: first.next });
-  assert.deepEqual([await names(first.items), await names(second.items)], [['k2', 'k3'], ['k4']]);
-  assert.deepEqual(await names(index.iterate({ ...range, reverse: true, pageSize: 2 })), ['k4', 'k3', 'k2']);
-
-  await bucket.dropIndex('owner');
-  assert.deepEqual(await bucket.indexes(), []);
-  await assert.rejects(index.list(), InvalidRequestError);
-});
-
-it('a group index covers one group, and a bucket index all', async () => {
+it('results name their groups, and a bigint is a number', async () => {
   const indexes = { indexes: { all: ['total'] }, groupIndexes: { price: ['total'] } };
   const shops = await db.ensureBucket('shops', { codec: codecs.json(), ...indexes });
   const shop = shops.group('shop-7');
-  await shop.putMany(Object.entries({ a: { total: 12 }, b: { total: 9 }, c: { total: 3 } }));
-  await shops.group('shop-8').put('d', { total: 1 });
+  await shop.putMany(Object.entries({ a: { total: 12 }, b: { total: 3 } }));
+  await shops.put('plain', { total: 1 });
 
-  assert.deepEqual(await names((await shop.index('price').list({ end: 10n })).items), ['shop-7/c', 'shop-7/b']);
-  assert.deepEqual(await names(shops.index('all').iterate({ end: 5 })), ['shop-8/d', 'shop-7/c']);
-  assert.deepEqual(await names(shop.iterate({ pageSize: 2 })), ['shop-7/a', 'shop-7/b', 'shop-7/c']);
+  assert.deepEqual(await names((await shop.index('price').list({ end: 10n })).items), ['shop-7/b']);
+  assert.deepEqual(await names(shops.index('all').iterate({ end: 5 })), ['plain', 'shop-7/b']);
 });
 
 it('bad input is refused', async () => {
@@ -85,6 +66,4 @@ it('bad input is refused', async () => {
   for (const options of ['ann', ['ann'], { equal: 'ann' }, { equal: null }, { limit: 1 }]) {
     await assert.rejects(index.count(options as never), TypeError);
   }
-  await assert.rejects(index.list({ start: 1, end: 'z' }), InvalidRequestError);
-  await assert.rejects(index.list({ after: 'foreign' }), InvalidRequestError);
 });

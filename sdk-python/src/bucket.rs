@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, pyclass, pymethods};
+use pyo3::{Bound, Py, PyAny, PyResult, PyTraverseError, PyVisit, Python, pyclass, pymethods};
 use quorate::{
     IndexOptions,
     bridge::{
@@ -154,8 +154,8 @@ macro_rules! methods {
             }
 
             #[getter]
-            fn has_codec(&self) -> bool {
-                self.0.format().codec.is_some()
+            fn codec(&self, py: Python<'_>) -> Option<Py<PyAny>> {
+                self.0.format().codec.as_ref().map(|codec| codec.clone_ref(py))
             }
 
             fn ring<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {

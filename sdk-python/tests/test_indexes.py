@@ -1,80 +1,97 @@
-"""Secondary indexes, and the iterators over all pages."""
+"""What is particular to Python in secondary indexes: codecs, and the types of arguments. The rest is a scenario."""
 
 from __future__ import annotations
 
 import dataclasses
+import enum
+import json
 import math
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
+import msgspec
+import pydantic
 import pytest
-from conftest import Run
 
 import quorate
 from quorate import IndexInfo, InvalidRequestError, codecs
 
-
-def test_a_shop_finds_its_orders_with_asyncio(run: Run[None]) -> None:
-    async def main(db: quorate.AsyncClient) -> None:
-        now = 10_000.5
-        indexes = {"mine": ["user", "at"], "due": ["status", "at"]}
-        orders = await db.ensure_bucket("shop-orders", level="quorum", codec=codecs.json, indexes=indexes)
-        await orders.put("old", {"user": "ann", "status": "unpaid", "at": 1})
-        await orders.put("new", {"user": "ann", "status": "unpaid", "at": now})
-        await orders.put("paid", {"user": "bob", "status": "paid", "at": 2})
-
-        page = await orders.index("mine").list("ann", reverse=True, limit=20)
-        assert [(item.key, item.value["at"]) for item in page.items] == [(b"new", now), (b"old", 1)]
-        assert page.next is None
-        assert await orders.index("due").count("unpaid", end=now - 3600) == 1
-        assert [item.key async for item in orders.index("due").iterate(page_size=2)] == [b"paid", b"old", b"new"]
-
-    run(main)
+NOON = datetime(2030, 1, 31, 12, tzinfo=UTC)
 
 
-def test_an_index_of_existing_values_is_read_in_pages_and_dropped(db: quorate.Client) -> None:
-    bucket = db.bucket("paged-index", level="quorum", codec=codecs.json)
-    bucket.put_many({f"k{n}": {"owner": None, "n": n} for n in range(7)})
-    bucket.put("owned", {"owner": "ann", "n": 3})
-    db.ensure_bucket(bucket.name, indexes={"owner": ["owner", "n"]})
-    assert bucket.indexes() == [IndexInfo("owner", ("owner", "n"), is_grouped=False, is_ready=True, progress=1)]
-
-    index = bucket.index("owner")
-    first = index.list(None, start=2, limit=3)
-    second = index.list(None, start=2, limit=3, after=first.next)
-    assert [[item.value["n"] for item in page.items] for page in (first, second)] == [[2, 3, 4], [5, 6]]
-    assert [item.value["n"] for item in index.iterate(None, end=5, reverse=True, page_size=2)] == [4, 3, 2, 1, 0]
-    assert index.count(None, Decimal("3.0")) == 1
-
-    bucket.drop_index("owner")
-    assert bucket.indexes() == []
-    with pytest.raises(InvalidRequestError):
-        index.list()
+class Status(enum.Enum):
+    PAID = "paid"
+    UNPAID = "unpaid"
 
 
 @dataclasses.dataclass
 class Order:
-    total: int
+    id: UUID
+    status: Status
+    total: Decimal
+    at: datetime
 
 
-def test_a_group_index_covers_one_group_and_a_bucket_index_all(db: quorate.Client) -> None:
-    shops = db.ensure_bucket(
-        "shop-groups",
-        level="quorum",
-        codec=codecs.model(Order),
-        indexes={"all": ["total"]},
-        group_indexes={"price": ["total"]},
-    )
-    shop = shops.group("shop-7")
-    shop.put_many({"a": Order(12), "b": Order(9), "c": Order(3)})
-    shops.group("shop-8").put("d", Order(1))
+class PydanticOrder(pydantic.BaseModel):
+    id: UUID
+    status: Status
+    total: Decimal
+    at: datetime
 
-    cheap = [(item.bucket, item.group, item.key, item.value) for item in shop.index("price").list(end=10).items]
-    assert cheap == [(shops.name, b"shop-7", b"c", Order(3)), (shops.name, b"shop-7", b"b", Order(9))]
-    everywhere = [(item.group, item.key) for item in shops.index("all").iterate(end=5)]
-    assert everywhere == [(b"shop-8", b"d"), (b"shop-7", b"c")]
-    assert [item.value.total for item in shop.iterate(values=True, reverse=True, page_size=2)] == [3, 9, 12]
+
+class MsgspecOrder(msgspec.Struct):
+    id: UUID
+    status: Status
+    total: Decimal
+    at: datetime
+
+
+@pytest.mark.parametrize("kind", [Order, PydanticOrder, MsgspecOrder])
+def test_a_query_converts_its_values_as_the_model_does(db: quorate.Client, kind: type[Any]) -> None:
+    indexes = {"id": ["id"], "total": ["total"], "due": ["status", "at"]}
+    orders = db.ensure_bucket(f"typed-{kind.__name__}", level="quorum", codec=codecs.model(kind), indexes=indexes)
+    stored = [
+        kind(id=UUID(int=n), status=Status.UNPAID, total=Decimal(f"{9 + n}.50"), at=NOON + timedelta(seconds=seconds))
+        for n, seconds in enumerate([-1, 0.5, 1])
+    ]
+    orders.put_many({str(n): order for n, order in enumerate(stored)})
+
+    def found(index: str, *equal: Any, **bounds: Any) -> list[Any]:
+        return [item.value for item in orders.index(index).iterate(*equal, **bounds)]
+
+    assert found("total", Decimal("10.50")) == found("id", UUID(int=1)) == [stored[1]]
+    assert [found("due", Status.UNPAID, order.at) for order in stored] == [[order] for order in stored]
+    assert found("due", Status.UNPAID, start=NOON) == stored[1:]
+    assert found("due", Status.UNPAID, end=stored[2].at) == stored[:2]
+    assert orders.index("due").count(Status.UNPAID, end=NOON) == 1
+    with pytest.raises(TypeError, match="end: the model stores a Decimal as a string"):
+        found("total", end=Decimal(10))
+    with pytest.raises(TypeError, match=r"start: .* in UTC"):
+        found("due", Status.UNPAID, start=NOON.astimezone(timezone(timedelta(hours=2))))
+
+
+def test_a_decimal_is_a_number_in_json_and_unknown_in_another_codec(db: quorate.Client) -> None:
+    class Own:
+        stores_json = True
+
+        def encode(self, value: object, /) -> str:
+            return json.dumps(value, default=str)
+
+        def decode(self, data: bytes, /) -> object:
+            return json.loads(data)
+
+    codec = codecs.json(numbers="decimal")
+    shops = db.ensure_bucket("decimal-index", level="quorum", codec=codec, group_indexes={"price": ["total"]})
+    assert shops.indexes() == [IndexInfo("price", ("total",), is_grouped=True, is_ready=True, progress=1)]
+    shops.group("shop").put_many({"tea": {"total": Decimal("9.50")}, "pot": {"total": Decimal("10.50")}})
+    cheap = shops.group("shop").index("price").list(end=Decimal(10)).items
+    assert [(item.bucket, item.group, item.key) for item in cheap] == [(shops.name, b"shop", b"tea")]
+    with pytest.raises(TypeError, match="equal: expected str, a number, bool or None, not datetime"):
+        shops.group("shop").index("price").list(NOON)
+    with pytest.raises(TypeError, match="equal: it is unknown how this codec stores a Decimal"):
+        db.bucket(shops.name, codec=Own()).group("shop").index("price").list(Decimal("9.50"))
 
 
 def test_bad_input_is_refused(db: quorate.Client) -> None:
@@ -95,7 +112,3 @@ def test_bad_input_is_refused(db: quorate.Client) -> None:
     for number in (math.nan, math.inf, Decimal("NaN")):
         with pytest.raises(InvalidRequestError, match="end: JSON has no number"):
             index.count(end=number)
-    with pytest.raises(InvalidRequestError):
-        index.list(start=1, end="z")
-    with pytest.raises(InvalidRequestError):
-        index.list(after="foreign")

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from enum import Enum
+from uuid import UUID
 
 from quorate import _json
 from quorate._types import FieldValue, IndexFields
 from quorate.errors import InvalidRequestError
+
+# The types that JSON lacks, and whose stored form therefore depends on the codec.
+_CONVERTED = (Decimal, date, time, timedelta, UUID, Enum)
 
 
 def specs(indexes: IndexFields | None, group_indexes: IndexFields | None, codec: object) -> str | None:
@@ -28,12 +34,14 @@ def specs(indexes: IndexFields | None, group_indexes: IndexFields | None, codec:
     return json.dumps(listed)
 
 
-def query(equal: Iterable[FieldValue], start: FieldValue, end: FieldValue) -> tuple[list[str], str | None, str | None]:
-    """Returns the values that a query matches, and its bounds."""
+def query(
+    equal: Iterable[FieldValue], start: FieldValue, end: FieldValue, codec: object
+) -> tuple[list[str], str | None, str | None]:
+    """Returns the values that a query matches, and its bounds, in the form in which `codec` stores them."""
     return (
-        [_scalar("equal", value) for value in equal],
-        None if start is None else _scalar("start", start),
-        None if end is None else _scalar("end", end),
+        [_scalar("equal", _stored("equal", value, codec)) for value in equal],
+        None if start is None else _bound("start", start, codec),
+        None if end is None else _bound("end", end, codec),
     )
 
 
@@ -42,6 +50,35 @@ def _fields(name: str, fields: Sequence[object]) -> list[object]:
     if not isinstance(fields, list | tuple) or not all(isinstance(field, str) for field in fields):
         raise TypeError(f"index {name}: expected a list of field names, not {fields!r}")
     return list(fields)
+
+
+def _stored(what: str, value: object, codec: object) -> object:
+    if codec is None or not isinstance(value, _CONVERTED) or isinstance(value, str | int):
+        return value
+    plain_field = getattr(codec, "_plain_field", None)
+    if plain_field is None:
+        raise TypeError(
+            f"{what}: it is unknown how this codec stores a {type(value).__name__}; pass the field as it is stored"
+        )
+    return plain_field(value)
+
+
+def _bound(what: str, value: object, codec: object) -> str:
+    """Strings are compared as text, so this refuses the values whose text has another order than they have."""
+    stored = _stored(what, value, codec)
+    if isinstance(stored, str):
+        if isinstance(value, Decimal | timedelta):
+            raise TypeError(
+                f"{what}: the model stores a {type(value).__name__} as a string, which does not sort as a number; for "
+                "ranges, index an int or float field, and pass that type"
+            )
+        if isinstance(value, datetime | time):
+            if value.utcoffset():
+                raise TypeError(f"{what}: times are stored and compared as text, so store them and pass them in UTC")
+            # A whole second has no fraction, and its `Z` would sort after the fractions of that second.
+            if value.microsecond == 0:
+                stored = stored.removesuffix("Z")
+    return _scalar(what, stored)
 
 
 def _scalar(what: str, value: object) -> str:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from datetime import timedelta
+from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar
+from uuid import UUID
 
 T = TypeVar("T", default=bytes)
 
@@ -41,8 +42,8 @@ WhenFull: TypeAlias = Literal["reject"] | Literal["evict"]
 Compression: TypeAlias = Literal["none"] | Literal["zstd"]
 """How nodes compress a bucket's records on disk."""
 
-FieldValue: TypeAlias = str | int | float | Decimal | bool | None
-"""A JSON scalar, with which an index query compares a field."""
+FieldValue: TypeAlias = str | int | float | Decimal | bool | date | time | timedelta | UUID | Enum | None
+"""What an index query compares a field with: a JSON scalar, or a value that the bucket's model stores as one."""
 
 IndexFields: TypeAlias = Mapping[str, Sequence[str]]
 """The fields of each index, by its name. Dots name nested fields."""

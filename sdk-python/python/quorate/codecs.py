@@ -55,22 +55,26 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
     if numbers not in (None, "float"):
         raise ValueError(f"numbers: expected 'float', not {numbers!r}; Decimal fields are exact")
     plain: Callable[[Any], object]
+    plain_field: Callable[[Any], object]
     decode: Callable[[bytes], T]
     # Made at its first use, because annotations may name classes that are defined after the codec.
     plan: Callable[[], Plan]
     origin: Any = get_origin(kind) or kind
     if hasattr(origin, "__pydantic_validator__"):
-        adapter = import_module("pydantic").TypeAdapter(kind)
+        pydantic = import_module("pydantic")
+        adapter = pydantic.TypeAdapter(kind)
+        config = getattr(origin, "model_config", None) or getattr(origin, "__pydantic_config__", None)
+        plain_field = partial(pydantic.TypeAdapter(Any, config=config).dump_python, mode="json")
         plain = partial(adapter.dump_python, mode="json", by_alias=True, round_trip=True)
         decode = adapter.validate_json
         plan = cache(partial(_pydantic_plan.plan, origin))
     elif hasattr(origin, "__struct_fields__"):
         msgspec = import_module("msgspec")
-        plain = partial(msgspec.to_builtins, str_keys=True, order="deterministic")
+        plain = plain_field = partial(msgspec.to_builtins, str_keys=True, order="deterministic")
         decode = msgspec.json.Decoder(kind).decode
         plan = cache(partial(_plans.Builder().plan, _plans.NOTHING))
     elif _is_dataclass(origin):
-        plain = _dataclasses.dump
+        plain = plain_field = _dataclasses.dump
         plan = cache(partial(_dataclass_plan.plan, kind))
 
         def load(data: bytes) -> T:
@@ -110,13 +114,16 @@ def model[T](kind: type[T], *, numbers: Literal["float"] | None = None) -> Codec
         check_exact(data, value)
         return value
 
-    return _Functions(encode, decode if numbers == "float" else decode_exactly, stores_json=True)
+    return _Functions(encode, decode if numbers == "float" else decode_exactly, plain_field)
 
 
 class _Functions[T]:
-    def __init__(self, encode: Callable[[T], Data], decode: Callable[[bytes], T], *, stores_json: bool) -> None:
-        self._encode, self._decode = encode, decode
-        self.stores_json = stores_json
+    def __init__(
+        self, encode: Callable[[T], Data], decode: Callable[[bytes], T], plain_field: Callable[[Any], object] | None
+    ) -> None:
+        """`plain_field` returns what is stored for a field's value, for index queries. Only JSON codecs have one."""
+        self._encode, self._decode, self._plain_field = encode, decode, plain_field
+        self.stores_json = plain_field is not None
 
     def encode(self, value: T, /) -> Data:
         return self._encode(value)
@@ -128,7 +135,7 @@ class _Functions[T]:
 class _Json(_Functions[Any]):
     def __init__(self, numbers: _json.Numbers | None = None) -> None:
         encode = _json.dumps_exactly if numbers == "decimal" else _json.dumps
-        super().__init__(encode, _json.reader(numbers), stores_json=True)
+        super().__init__(encode, _json.reader(numbers), lambda value: value)
 
     def __call__(self, *, numbers: _json.Numbers | None = None) -> Codec[Any]:
         """Returns a JSON codec that reads every number with a fraction or an exponent as a `Decimal` or a `float`."""
@@ -145,7 +152,7 @@ def _checked_text(value: object) -> str:
     return value
 
 
-text: Codec[str] = _Functions[str](_checked_text, bytes.decode, stores_json=False)
+text: Codec[str] = _Functions[str](_checked_text, bytes.decode, None)
 """Stores `str` as UTF-8."""
 
 json: _Json = _Json()

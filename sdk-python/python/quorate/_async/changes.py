@@ -89,7 +89,7 @@ class AsyncWatch(_AsyncChanges[T]):
 
     async def __anext__(self) -> Change[T]:
         change = await self._next()
-        return _contents.change(change, self._calls.has_codec)
+        return _contents.change(change, self._calls.codec is not None)
 
 
 class AsyncFeed(_AsyncChanges[T]):

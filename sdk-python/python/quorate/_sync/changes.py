@@ -92,7 +92,7 @@ class Watch(_Changes[T]):
 
     def __next__(self) -> Change[T]:
         change = self._next()
-        return _contents.change(change, self._calls.has_codec)
+        return _contents.change(change, self._calls.codec is not None)
 
 
 class Feed(_Changes[T]):

@@ -19,8 +19,10 @@ class Index[T = bytes](Handle):
 
     A query matches the index's leading fields with `equal`, where `None` matches JSON's `null`. It may also bound the
     next field: `start` is the lowest value that is included and `end` the lowest that is not, in either direction.
-    A bound of `None` is no bound. Pass fields as they are stored: a model stores a `datetime` or a `Decimal` as a
-    string.
+    A bound of `None` is no bound.
+
+    With `codecs.model`, pass values of the fields' types. A model stores a `datetime` or a `Decimal` as a string, and
+    strings are compared as text: times must be in UTC, and a `Decimal` needs the stored digits and can't be a bound.
 
     A query finds every value that a majority of its owners has acknowledged, or fails. Its pages are not a snapshot.
     """
@@ -52,7 +54,7 @@ class Index[T = bytes](Handle):
         For the next page, repeat the call with the page's `next` as `after`. A key appears once for each of its entries
         in the range, so an array can repeat it.
         """
-        query = _indexes.query(equal, start, end)
+        query = _indexes.query(equal, start, end, self._calls.codec)
         return self._calls.index_page(self._name, *query, after, limit, reverse, level, timeout)
 
     def iterate(
@@ -91,7 +93,7 @@ class Index[T = bytes](Handle):
         timeout: Duration | None = None,
     ) -> int:
         """Counts the matches, at a cost in proportion to their number. `timeout` applies per page."""
-        query = _indexes.query(equal, start, end)
+        query = _indexes.query(equal, start, end, self._calls.codec)
         (count,) = self._calls.index_count(self._name, *query, level, timeout)
         return int(count)
 
