@@ -41,3 +41,49 @@ fn an_index_is_added_queried_and_dropped() {
     run("index query mine ann").expect(8);
     assert_eq!(ask("index list")["indexes"], json!([late]));
 }
+
+#[test]
+fn a_restore_into_a_serving_cluster_adds_the_indexes_of_dropped_and_new_buckets() {
+    let cluster = Cluster::start(1);
+    let backup = [cluster.folder().join("backup")];
+    let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>()).expect(0);
+    let ask = |line: &str| cluster.ask(&line.split(' ').collect::<Vec<_>>());
+    let restore = |options: &str| {
+        let line = format!("backup restore --yes {options}");
+        cluster.run_on(&line.split(' ').collect::<Vec<_>>(), &backup).expect(0);
+    };
+    let indexes = |bucket: &str| -> Value {
+        let listed = ask(&format!("index list --bucket {bucket}"));
+        let definition = |index: &Value| json!([index["name"], index["fields"], index["grouped"]]);
+        listed["indexes"].as_array().unwrap().iter().map(definition).collect()
+    };
+    for bucket in ["orders", "kept"] {
+        run(&format!(r#"kv put a {{"user":"ann","at":10}} --bucket {bucket}"#));
+        run(&format!("index add mine user at --bucket {bucket}"));
+    }
+    run("index add late at --grouped --bucket orders");
+    cluster.run_on(&["backup", "create"], &backup).expect(0);
+    let saved = json!([["late", ["at"], true], ["mine", ["user", "at"], false]]);
+
+    restore("--bucket orders --as-bucket copy --dry-run");
+    assert_eq!(indexes("copy"), json!([]));
+    restore("--bucket orders --as-bucket copy");
+    assert_eq!(indexes("copy"), saved);
+    run("index add mine user at --wait --bucket copy");
+    assert_eq!(ask("index count mine ann --bucket copy")["count"], 1);
+
+    run("index drop mine --bucket kept");
+    // Nodes record the drop only of a bucket that has properties or options.
+    run("bucket set orders --level quorum");
+    run("bucket drop orders --yes");
+    assert_eq!(indexes("orders"), json!([]));
+    restore("--bucket orders --bucket kept");
+    assert_eq!((indexes("orders"), indexes("kept")), (saved, json!([])));
+
+    // An index that was added since the drop keeps its name.
+    run("bucket set orders --level quorum");
+    run("bucket drop orders --yes");
+    run("index add mine total --bucket orders");
+    restore("--only-missing");
+    assert_eq!(indexes("orders"), json!([["late", ["at"], true], ["mine", ["total"], false]]));
+}

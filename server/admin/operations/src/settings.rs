@@ -1,6 +1,6 @@
 //! Lists and changes the settings that apply to the whole cluster.
 
-pub use reports::settings::{SettingsAction, SettingsReport, show, show_rate};
+pub use reports::settings::{SettingsAction, SettingsReport, saved_indexes, show, show_rate};
 
 use crate::{
     AdminError, ErrorKind,

@@ -11,8 +11,9 @@ use admin::{
     AdminError,
     backup::{BackupAction, BackupReport, FORGOTTEN_DROPS, drop_hash},
     bucket::create::{await_quota, is_empty, replace_limits},
-    client::{Context, Error, Limits, clock_now},
+    client::{Context, Error, IndexSpec, Limits, clock_now},
     format,
+    settings::saved_indexes,
 };
 use dynamo::{
     access::AccessTable,
@@ -44,6 +45,7 @@ struct Recreation<'a> {
     /// The limits that an operator had set. `quota` is the bucket's own quota and eviction setting.
     limits: Option<Limits>,
     quota: OptionChange,
+    indexes: Vec<IndexSpec>,
 }
 
 impl Restore<'_> {
@@ -170,7 +172,8 @@ impl Restore<'_> {
             OptionChange::new(None, None, (was.compresses && !is.compresses).then_some(Compression::Zstd));
         options.deletion_protection =
             (was.is_protected && !is.is_protected && !is.evicts && target == bucket).then_some(true);
-        if properties == current && limits.is_none() && quota.is_empty() && options.is_empty() {
+        let indexes = self.missing_indexes(bucket, target).await?;
+        if properties == current && limits.is_none() && quota.is_empty() && options.is_empty() && indexes.is_empty() {
             return Ok(None);
         }
         let has_keys = has_survivors || !is_empty(self.connection, target).await?;
@@ -193,7 +196,7 @@ impl Restore<'_> {
                 .note(&format!("no drop of bucket {target} is on record, so it keeps the settings that it has now"));
             return Ok(None);
         }
-        observer.note(&format!("bucket {target} gets back the rule, level, limits and options that it lacks"));
+        observer.note(&format!("bucket {target} gets back the rule, level, limits, options and indexes that it lacks"));
         if has_keys && self.options.is_only_missing && quota.when_full.take().is_some() {
             observer.note(&format!(
                 "eviction could delete newer keys; to turn it on: quorate bucket set {target} --when-full evict"
@@ -201,7 +204,23 @@ impl Restore<'_> {
         }
         // After an interruption, only a whole bucket still counts as dropped, and so gets its limits.
         let defers_limits = has_keys || is_whole_bucket && quota.when_full.is_none();
-        Ok(Some(Recreation { bucket: target, has_keys, defers_limits, properties, options, limits, quota }))
+        Ok(Some(Recreation { bucket: target, has_keys, defers_limits, properties, options, limits, quota, indexes }))
+    }
+
+    /// The indexes of the backup's `bucket` whose names `target` does not use.
+    async fn missing_indexes(&self, bucket: &str, target: &str) -> Result<Vec<IndexSpec>> {
+        let mut saved = saved_indexes(&self.source.manifest.settings)
+            .ok_or_else(|| refused("the backup's index definitions are malformed; nothing was changed"))?;
+        saved.retain(|index| index.bucket == bucket);
+        if !saved.is_empty() {
+            let target = self.connection.whole_bucket(target);
+            let current = retry(self.options.wait, async || Ok(target.indexes().await?)).await?;
+            saved.retain(|index| current.iter().all(|current| current.name != index.name));
+        }
+        Ok(saved
+            .into_iter()
+            .map(|it| IndexSpec { name: it.name, fields: it.fields, is_grouped: it.is_grouped })
+            .collect())
     }
 
     async fn write(&self, recreations: &[Recreation<'_>], mut restored: Restored) -> Result<Restored> {
@@ -223,7 +242,27 @@ impl Restore<'_> {
             self.source.overwrite(self.connection, self.options.wait).await?;
         }
         self.limit(recreations.iter().filter(|it| it.defers_limits)).await?;
+        // Last, because an index refuses the maps and large values that a bucket may have had before it.
+        for recreation in recreations {
+            self.add_indexes(recreation).await?;
+        }
         Ok(restored)
+    }
+
+    /// Does not wait for the builds. An index that does not fit beside the bucket's newer ones is left out.
+    async fn add_indexes(&self, Recreation { bucket, indexes, .. }: &Recreation<'_>) -> Result<()> {
+        let handle = self.connection.whole_bucket(bucket);
+        for index in indexes {
+            let add = async || match handle.add_indexes(vec![index.clone()]).await {
+                Err(error @ (Error::Conflict(_) | Error::TooLarge(_))) => {
+                    self.source.observer.note(&format!("warning: index {} is not restored: {error}", index.name));
+                    Ok(())
+                }
+                result => Ok(result?),
+            };
+            retry(self.options.wait, add).await?;
+        }
+        Ok(())
     }
 
     async fn limit<'r>(&self, recreations: impl Iterator<Item = &'r Recreation<'r>>) -> Result<()> {
