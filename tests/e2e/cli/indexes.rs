@@ -73,15 +73,12 @@ fn a_restore_into_a_serving_cluster_adds_the_indexes_of_dropped_and_new_buckets(
     assert_eq!(ask("index count mine ann --bucket copy")["count"], 1);
 
     run("index drop mine --bucket kept");
-    // Nodes record the drop only of a bucket that has properties or options.
-    run("bucket set orders --level quorum");
     run("bucket drop orders --yes");
     assert_eq!(indexes("orders"), json!([]));
     restore("--bucket orders --bucket kept");
     assert_eq!((indexes("orders"), indexes("kept")), (saved, json!([])));
 
     // An index that was added since the drop keeps its name.
-    run("bucket set orders --level quorum");
     run("bucket drop orders --yes");
     run("index add mine total --bucket orders");
     restore("--only-missing");

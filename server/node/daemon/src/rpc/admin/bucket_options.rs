@@ -59,8 +59,10 @@ impl Admin {
         let is_known = known.contains(bucket.as_str());
         if mode == ChangeMode::RecordDrop {
             self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &bucket))?;
-            self.drop_indexes(node.membership.indexes().of_bucket(bucket.as_bytes()).to_vec()).await?;
-            let has_settings = is_known || node.membership.layout().buckets.contains_key(&bucket);
+            let indexes = node.membership.indexes().of_bucket(bucket.as_bytes()).to_vec();
+            let has_settings =
+                is_known || !indexes.is_empty() || node.membership.layout().buckets.contains_key(&bucket);
+            self.drop_indexes(indexes).await?;
             return if has_settings { self.record_drop(bucket).await } else { Ok(()) };
         }
         let overrides = mode == ChangeMode::Override
