@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dynamo::{
+    bug::{self, Bug},
     ident::StoreKey,
     index::{
         Definition,
@@ -91,7 +92,8 @@ pub fn covered(
     (definition, build): (&Definition, Build),
     partitions: impl Iterator<Item = u32>,
 ) -> Vec<u32> {
-    let received = owned(known, partitions).filter(|partition| owner.has_received(known, *partition));
+    let has_received = |partition: &u32| owner.has_received(known, *partition) || bug::is_on(Bug::IndexCountsReceiving);
+    let received = owned(known, partitions).filter(has_received);
     if !known.layout().is_strong(&definition.bucket) {
         return received.collect();
     }
@@ -160,7 +162,7 @@ async fn confirm(owner: &impl IndexOwner, definition: &Arc<Definition>) -> bool 
     let Some(build) = owner.build(definition).filter(|build| build.confirmed_epoch < epoch) else { return true };
     let (unconfirmed, mut count) = unconfirmed(owner, &known, (definition, build));
     for partition in unconfirmed {
-        if read_partition(owner, &definition.bucket, (partition, bits)).await {
+        if bug::is_on(Bug::IndexBuildSkipsRead) || read_partition(owner, &definition.bucket, (partition, bits)).await {
             let mut confirmations = owner.confirmations().0.lock();
             let recent = confirmations.entry(definition.hash()).or_default();
             if recent.basis != (build.id, bits) {
@@ -219,7 +221,8 @@ async fn read(owner: &impl IndexOwner, unread: &mut BTreeMap<StoreKey, Address>)
     let mut replies = owner.attempt(unread.values().map(get).collect()).await.into_iter();
     let me = owner.cluster().members().me.filter(|_| owner.cluster().region_role().decides);
     let has_taken_part = |Reply { outcome, receipt }| {
-        !matches!(outcome, Outcome::Failed(_)) && me.is_some_and(|me| receipt.answered.contains(&me))
+        let has_answered = |me| receipt.answered.contains(&me) || bug::is_on(Bug::IndexReadWithoutOwner);
+        !matches!(outcome, Outcome::Failed(_)) && me.is_some_and(has_answered)
     };
     unread.retain(|_, _| !replies.next().is_some_and(has_taken_part));
 }

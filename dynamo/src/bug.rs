@@ -209,6 +209,50 @@ pub enum Bug {
     EmptyingSkipsSiblings,
     /// A shortened TTL overrides an expiry that was set after it, by a clock that is behind.
     ReplacedTtlOverrides,
+    /// An index query accepts an entry without a read, although the owners disagree on it.
+    IndexTrustsOneOwner,
+    /// An index query keeps a key that has any value, although none yields the entry.
+    IndexKeepsMovedKey,
+    /// An index query merges the lists beyond the end of one that was cut.
+    IndexPassesCut,
+    /// An index query ends when no entry of the merged lists matches.
+    IndexEmptyPageEnds,
+    /// The cursor of an index query has only the fields, and skips the other keys that have them.
+    IndexCursorOmitsKey,
+    /// An index query keeps only the first entry of each key.
+    IndexOncePerKey,
+    /// An owner flags the entry of a value that has lost by last writer wins as visible.
+    IndexShowsLoser,
+    /// An index query needs only one owner of each partition.
+    IndexAcceptsMinority,
+    /// An index query at `available` reads keys at that level.
+    IndexRereadAtAvailable,
+    /// An owner covers a partition that it is still receiving.
+    IndexCountsReceiving,
+    /// An owner answers queries of an index that it is still building. The failpoint is in the simulated store.
+    IndexServesBuilding,
+    /// Commits leave an index alone until it is complete. The failpoint is in the simulated store.
+    IndexMissBehindBuild,
+    /// Only the first value of a record has entries.
+    IndexFirstSiblingOnly,
+    /// A value that lacks a later field has no entry.
+    IndexNeedsAllFields,
+    /// An entry keeps its expiry when that of its value changes.
+    IndexTouchSkipped,
+    /// A map has no reject entry, so queries silently leave it out.
+    IndexOfMaps,
+    /// An index query trusts equal digests of a strong key.
+    IndexTrustsStrongDigest,
+    /// The entries of a strong key's replaced value are removed at once.
+    IndexVoteRemovesEntry,
+    /// A strong read clears a leftover that was left again after the read began.
+    IndexConfirmsNewerLeftover,
+    /// An owner confirms a partition without reading its keys.
+    IndexBuildSkipsRead,
+    /// A strong read counts for an owner that took no part in it.
+    IndexReadWithoutOwner,
+    /// A confirmation holds in all later epochs, even for a partition that the node has gained since.
+    IndexConfirmedForever,
 }
 
 /// Whether this failpoint is switched on.

@@ -290,7 +290,7 @@ impl Merge {
     pub fn new(query: &Query) -> Self {
         // A member's score can change before the next round, which would then miss it. So every listed member is read.
         let members = query.by_score.then(BTreeMap::new);
-        let limit = if members.is_some() || bug::is_on(Bug::ListPassesCut) { usize::MAX } else { query.limit };
+        let limit = if members.is_some() || passes_cut() { usize::MAX } else { query.limit };
         let best = FirstItems::new(query.reverse, limit);
         Self { best, horizon: None, lists: 0, with_dead: query.with_dead, members, skipped: None }
     }
@@ -342,7 +342,7 @@ impl Merge {
         let (mut items, is_cut) = self.best.finish();
         let is_cut = is_cut || self.horizon.is_some();
         // Beyond the horizon, an owner has items that it did not send, and that the others may lack.
-        if let Some(horizon) = self.horizon.take_if(|_| self.members.is_none() && !bug::is_on(Bug::ListPassesCut)) {
+        if let Some(horizon) = self.horizon.take_if(|_| self.members.is_none() && !passes_cut()) {
             items.truncate(items.partition_point(|(item, _)| order(&item.sort_key, &horizon).is_le()));
         }
         let last = match self.members {
@@ -358,4 +358,8 @@ impl Merge {
 pub fn short_id(address: &Address) -> u64 {
     let is_second = address.is_item() && !bug::is_on(Bug::ItemsShareShortId);
     (if is_second { address.store_key.seed() } else { address.store_key.first_bits() }) >> 16
+}
+
+fn passes_cut() -> bool {
+    bug::is_on(Bug::ListPassesCut) || bug::is_on(Bug::IndexPassesCut)
 }

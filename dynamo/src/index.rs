@@ -2,10 +2,11 @@
 //! own records, so records and replication do not know about them.
 //!
 //! This module has the definitions. [`entry`] derives the entries of a value, [`upkeep`] changes them with their
-//! record, and [`query`] combines the owners' replies.
+//! record, [`query`] combines the owners' replies, and [`page`] turns them into results.
 
 pub mod entry;
 mod field;
+pub mod page;
 pub mod query;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,11 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     group::{self, Detail, PAGE_ITEMS_MAX},
-    index::{Definition, query::Query},
+    index::{
+        Definition,
+        page::{self, Pager},
+        query::Query,
+    },
     layout::Level,
     operation::Consistency,
 };
@@ -178,17 +182,13 @@ impl IndexQuery {
 
     async fn page(self) -> Result<Page, Error> {
         let (limit, deadline) = (page_limit(self.options.limit)?, deadline::after(self.defaults.timeout));
-        let ((mut query, cursor), mut found) = (self.request(limit, Detail::Values)?, Vec::new());
+        let (mut query, cursor) = self.request(limit, Detail::Values)?;
+        let mut pager = Pager::new(&query);
         loop {
-            let Part { definition, matches, mut last } = self.part(&mut query, cursor.as_ref(), deadline).await?;
-            found.extend(matches);
-            if found.len() > limit {
-                found.truncate(limit);
-                last = found.last().map(|(entry, _)| entry.clone());
-            }
-            if found.len() == limit || last.is_none() {
-                let items = found.into_iter().filter_map(|(_, item)| item).collect();
-                let page = Page { items, next: last.map(|last| Cursor::text(&definition, &last)) };
+            let Part { definition, matches, last } = self.part(&mut query, cursor.as_ref(), deadline).await?;
+            if let Some(page::Page { results, next }) = pager.add(matches, last) {
+                let items = results.into_iter().filter_map(|(_, item)| item).collect();
+                let page = Page { items, next: next.map(|last| Cursor::text(&definition, &last)) };
                 return Ok(if definition.is_grouped { page.with_sort_keys() } else { page });
             }
         }
@@ -219,7 +219,7 @@ impl IndexQuery {
         shared.ready(deadline).await?;
         let (asked, client) = (self.defaults.consistency, shared.config.level);
         let mut consistency = client_level::of_read(asked, client, &shared.layout(), bucket.name_bytes());
-        consistency.level = consistency.level.filter(|level| *level != Level::Available).or(Some(Level::Quorum));
+        consistency.level = Some(page::level(consistency.level));
         let mut reader = ListingReader::new(bucket.clone(), Some(query.range.bucket.clone()), true, consistency)?;
         let mut asked = query.clone();
         if reader.detail() == Detail::Digest {
@@ -234,9 +234,7 @@ impl IndexQuery {
         cursor.map(|cursor| cursor.check(&definition)).transpose()?;
         reader.bucket = bucket.timeout(deadline.saturating_duration_since(Instant::now()));
         let matches = reading::matches(&reader, candidates, is_counting).await?;
-        last.iter().for_each(|last| query.range.resume_after(last));
-        // An owner that has missed some writes may have missed many.
-        query.range.limit = (2 * query.range.limit).min(PAGE_ITEMS_MAX);
+        last.iter().for_each(|last| query.advance(last));
         Ok(Part { definition, matches, last })
     }
 }

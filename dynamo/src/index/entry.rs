@@ -16,6 +16,7 @@ use super::{
     field::{END, HugeExponent, MISSING, Members, REJECTED},
 };
 use crate::{
+    bug::{self, Bug},
     crdt::{Kind, State},
     ident::{KEY_BYTES_MAX, is_items_name, items_name, split_item},
     layout::bucket_of,
@@ -74,6 +75,9 @@ impl Definition {
                 let latest = entries.entry(entry).or_insert(expires);
                 *latest = if *latest == 0 || expires == 0 { 0 } else { expires.max(*latest) };
             }
+            if bug::is_on(Bug::IndexFirstSiblingOnly) {
+                break;
+            }
         }
         entries
     }
@@ -99,7 +103,8 @@ impl Definition {
     /// The encoded fields of each entry of a value.
     pub(super) fn fields_of(&self, value: &[u8]) -> Result<Vec<Vec<u8>>, Unindexable> {
         let Some(members) = Members::parse(value) else {
-            return if is_map(value) { Err(Unindexable::Map) } else { Ok(Vec::new()) };
+            let is_rejected = is_map(value) && !bug::is_on(Bug::IndexOfMaps);
+            return if is_rejected { Err(Unindexable::Map) } else { Ok(Vec::new()) };
         };
         let mut combinations = vec![Vec::new()];
         for (at, path) in self.fields.iter().enumerate() {
@@ -107,7 +112,7 @@ impl Definition {
             members.collect(path, &mut choices).map_err(|HugeExponent| Unindexable::HugeExponent)?;
             choices.sort_unstable();
             choices.dedup();
-            if choices.is_empty() && at == 0 {
+            if choices.is_empty() && (at == 0 || bug::is_on(Bug::IndexNeedsAllFields)) {
                 return Ok(Vec::new());
             }
             if choices.is_empty() {

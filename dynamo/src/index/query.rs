@@ -13,6 +13,7 @@ use super::{
     field::{self, END, MISSING, REJECTED},
 };
 use crate::{
+    bug::{self, Bug},
     group::{self, Item, Merge, OwnerList},
     layout::{Layout, NodeIndex},
     operation::{Address, ErrorCode, Failure},
@@ -140,7 +141,7 @@ impl<'l> Coverage<'l> {
         for partition in query.partitions(layout) {
             let read = RangeRead::new(layout.owners(partition), required, |_| ());
             let needed = read.without(|owner: &NodeIndex| layout.is_force_removed(*owner)).needed();
-            counts[partition as usize].1 = needed as u8;
+            counts[partition as usize].1 = if bug::is_on(Bug::IndexAcceptsMinority) { 1 } else { needed as u8 };
         }
         Self { layout, definition, counts, merge: Merge::new(&query.range), rejects: BTreeSet::new() }
     }
@@ -172,7 +173,7 @@ impl<'l> Coverage<'l> {
         let judge = |(mut item, copies): (Item, usize)| {
             let address = definition.address(&item.sort_key)?;
             let (listings, _) = counts[layout.partition(&address.store_key.id()) as usize];
-            if item.digest == 0 || copies < listings.into() {
+            if item.digest == 0 || copies < listings.into() && !bug::is_on(Bug::IndexTrustsOneOwner) {
                 (item.digest, item.result) = (0, None);
             }
             (item.digest == 0 || item.siblings > 0).then_some((item, address))

@@ -10,7 +10,13 @@ use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::ops::Bound;
 
 use super::Definition;
-use crate::{ident::NodeId, layout::Layout, record, ring::Ring};
+use crate::{
+    bug::{self, Bug},
+    ident::NodeId,
+    layout::Layout,
+    record,
+    ring::Ring,
+};
 
 /// The maximum size of the entries in a queue of leftovers. Further ones stay in the index, until a query or a scrub
 /// queues them.
@@ -63,11 +69,11 @@ impl Definition {
         }
         let [mut old, new] =
             [before, after].map(|record| record.map(|it| self.entries_of_record(it)).unwrap_or_default());
-        let keeps_old = after.is_some_and(keeps_leftovers);
+        let keeps_old = after.is_some_and(keeps_leftovers) && !bug::is_on(Bug::IndexVoteRemovesEntry);
         let mut changes = Vec::new();
         for (entry, expires) in new {
             let change = match old.remove(&entry) {
-                Some(former) if former == expires => continue,
+                Some(former) if former == expires || bug::is_on(Bug::IndexTouchSkipped) => continue,
                 _ if !keeps_old => EntryChange::Put(expires),
                 Some(former) if outlasts(former, expires) => EntryChange::Leave,
                 Some(_) | None => EntryChange::Extend(expires),
@@ -101,7 +107,7 @@ pub fn outlasts(expires: u64, other: u64) -> bool {
 /// does not shrink: any majority of such owners is then a majority in every epoch since the last of them has confirmed.
 pub fn stays_confirmed(ring: &Ring, me: NodeId, partition: u32, epoch: u64) -> bool {
     let newest = ring.newest();
-    if epoch == 0 || epoch >= newest.spans.of(partition).since {
+    if epoch == 0 || epoch >= newest.spans.of(partition).since || bug::is_on(Bug::IndexConfirmedForever) {
         return epoch != 0;
     }
     let id = newest.view(partition).first_key().id();
@@ -116,6 +122,9 @@ impl Leftovers {
     /// For [`EntryChange::Leave`], once reads see the new record. A read that has begun earlier may have returned the
     /// replaced value, so it no longer counts.
     pub fn leave(&mut self, leftover: Leftover) {
+        if bug::is_on(Bug::IndexConfirmsNewerLeftover) {
+            return self.recall(leftover);
+        }
         let key = (leftover.definition.hash(), leftover.entry);
         if self.cleared.remove(&key).is_some() || self.waiting.remove(&key).is_some() {
             self.bytes -= key.1.len() + LEFTOVER_OVERHEAD_BYTES;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::get;
 use crate::{
+    bug::{self, Bug},
     coordinator::{Coordinator, start},
     group::{Detail, Item},
     ident::StoreKey,
@@ -71,10 +72,15 @@ impl ItemDescriber {
         record: &Bytes,
         detail: Detail,
     ) {
-        let Some(object) = record::versions(record).filter(|_| !self.is_strong) else { return };
-        let values = object.present(self.rule, self.now).filter_map(|version| version.content.bytes());
+        let needs_read = self.is_strong && !bug::is_on(Bug::IndexTrustsStrongDigest);
+        let Some(object) = record::versions(record).filter(|_| !needs_read) else { return };
+        let rule = if bug::is_on(Bug::IndexShowsLoser) { ConflictRule::Siblings } else { self.rule };
+        let values = object.present(rule, self.now).filter_map(|version| version.content.bytes());
         let matches = values.filter(|value| index.yields(value, &item.sort_key) == Ok(true)).count();
         self.describe(item, store_key, record, if matches > 0 { detail } else { Detail::Digest });
         item.siblings = u16::try_from(matches).unwrap_or(u16::MAX);
+        if bug::is_on(Bug::IndexTrustsStrongDigest) && self.is_settled {
+            item.digest = record::digest(record);
+        }
     }
 }
