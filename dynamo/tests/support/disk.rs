@@ -32,6 +32,8 @@ pub struct Disk {
 pub struct Changes {
     /// Written records; `None` for a removed one.
     pub records: BTreeMap<StoreKey, Option<Bytes>>,
+    /// The same in the order of the writes, including records that a later one has replaced.
+    pub history: Vec<(StoreKey, Option<Bytes>)>,
     /// Written rows; `None` for those of partitions that were split.
     rows: BTreeMap<(u8, u32), Option<Row>>,
     /// Trees of partitions that were created by a split.
@@ -51,7 +53,7 @@ impl Disk {
     }
 
     pub fn apply(&mut self, changes: &Changes) {
-        for (key, record) in &changes.records {
+        for (key, record) in &changes.history {
             match record {
                 Some(record) => self.records.insert(*key, record.clone()),
                 None => self.records.remove(key),
@@ -224,11 +226,13 @@ impl Rows for Transaction<'_> {
     }
 
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), Infallible> {
+        self.changes.history.push((*key, Some(record.clone())));
         self.changes.records.insert(*key, Some(record));
         Ok(())
     }
 
     fn remove_record(&mut self, key: &StoreKey) -> Result<(), Infallible> {
+        self.changes.history.push((*key, None));
         self.changes.records.insert(*key, None);
         Ok(())
     }

@@ -29,6 +29,8 @@ mod extended;
 #[cfg(feature = "bugs")]
 mod feeds;
 #[cfg(feature = "bugs")]
+mod indexes;
+#[cfg(feature = "bugs")]
 mod plans;
 #[cfg(feature = "bugs")]
 mod reaping;

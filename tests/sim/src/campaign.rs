@@ -60,7 +60,7 @@ const RING_BRANCHES: [&str; 15] = [
 ];
 
 /// Branches that need an extended run (one with counters, sets, maps, TTL changes and groups).
-const EXTENDED_BRANCHES: [&str; 8] = [
+const EXTENDED_BRANCHES: [&str; 9] = [
     "updates",
     "updates_combined",
     "updates_repeated",
@@ -69,13 +69,14 @@ const EXTENDED_BRANCHES: [&str; 8] = [
     "revised",
     "pages",
     "pages_empty",
+    "index_refusals",
 ];
 
 /// Branches that need keys outside strong buckets, and those that strong keys alone rarely take.
 const PLAIN_BRANCHES: &str = "siblings bound_reads deleted expired duplicates recognised late_attempts pin_overflows \
     without_own_disk repairs fetches upgrades witnessed local_gets levelled slow_disk_avoided bereft \
     forsaken abandoned unlingered fallbacks minted_by_fallback hints_kept hints_delivered hints_overflowed kept_for_notes stripped \
-    rotten_hints collapsed session_reads sessions_behind scans buckets_emptied";
+    rotten_hints collapsed session_reads sessions_behind scans buckets_emptied index_entries_counted";
 
 /// With fewer seeds than this, a branch can be missed by chance.
 const SEEDS_TO_JUDGE: u64 = 440;

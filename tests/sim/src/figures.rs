@@ -222,6 +222,20 @@ sometimes! {
     pages,
     /// Of those, the empty ones that were not the last.
     pages_empty,
+    /// Queries of secondary indexes that have reached their end.
+    index_queries,
+    /// Keys that such queries were required to find.
+    index_keys_owed,
+    /// Entries that were counted without a read.
+    index_entries_counted,
+    /// Queries that failed because of a map.
+    index_refusals,
+    /// Indexes that a node has built from existing records.
+    index_builds,
+    /// Leftovers that were settled after a strong read.
+    strong_leftovers,
+    /// Times that an owner had replaced a value that a get could still return, and had to keep its entries.
+    strong_entries_kept,
     /// Reads of a session that were judged.
     session_reads,
     /// Those that failed instead of showing too little.

@@ -96,6 +96,9 @@ pub enum Invariant {
     I40,
     /// While one node coordinates a key, the write of an `update` replaces every version, or nothing is stored.
     I41,
+    /// A query of a secondary index returns only matching `quorum` reads, in order, and finds every acknowledged entry that
+    /// no write has changed. Once faults have ended, every index becomes ready, and has exactly the entries of its records.
+    I42,
     /// The code under test never panics.
     Panic,
 }
@@ -144,6 +147,7 @@ impl Invariant {
             Self::I39 => "fallbacks alone never report a key as absent",
             Self::I40 => "a delete or removal finds what all owners had",
             Self::I41 => "an update applies once while one node coordinates",
+            Self::I42 => "an index query finds the acknowledged values that match, in order, and nothing else",
             Self::Panic => "the code under test never panics",
         }
     }

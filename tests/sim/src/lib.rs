@@ -8,6 +8,7 @@
 
 pub mod bank;
 pub mod campaign;
+pub mod documents;
 pub mod exemption;
 pub mod figures;
 pub mod invariant;

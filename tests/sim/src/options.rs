@@ -37,6 +37,8 @@ pub struct Options {
     pub has_autopilot: bool,
     /// Whether several rings are linked as regions. Each seed then chooses its kinds of keys and ring changes.
     pub has_regions: bool,
+    /// Whether every seed with a single ring has secondary indexes, instead of a third of them.
+    pub has_indexes: bool,
     /// The number of client operations, if not the default.
     pub operations: Option<u32>,
     /// The number of clients, overriding the seed's choice.
@@ -62,6 +64,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --extended                   also counters, sets, maps, touches, expire and groups; also with --ring and --strong
   --autopilot                  the autopilot changes the ring, in some seeds beside operators; implies --ring
   --regions                    two to four regions, which are added, removed, promoted and lost
+  --indexes                    every seed has secondary indexes, not only a third; not with --regions
   --nodes N                    a single ring that starts with 3 to 120 nodes
   --without FAULT[,FAULT]      switch faults off    --operations N   --clients N   make a run smaller";
 
@@ -80,6 +83,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             is_extended: false,
             has_autopilot: false,
             has_regions: false,
+            has_indexes: false,
             operations: None,
             clients: None,
             nodes: None,
@@ -104,6 +108,10 @@ quorate-sim                    2,000 seeds and a table of their figures
             }
             if argument == "--regions" {
                 options.has_regions = true;
+                continue;
+            }
+            if argument == "--indexes" {
+                options.has_indexes = true;
                 continue;
             }
             if argument == "--ring" {
@@ -150,7 +158,8 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
-        self.limited(self.recorded_plan(seed).with_expires().with_cold_reads().with_lww_regions().with_cluster_time())
+        let plan = self.recorded_plan(seed).with_expires().with_cold_reads().with_lww_regions().with_cluster_time();
+        self.limited(if self.has_indexes && !self.has_regions { plan.indexed() } else { plan.with_indexes() })
     }
 
     /// The plan for the seeds that regression tests record. Adding to it would change their runs.

@@ -25,6 +25,7 @@ use crate::{
     figures::Sometimes,
     invariant::{Invariant, Violation},
     plan::Plan,
+    trace::Short,
 };
 use expiries::Expiries;
 use history::History;
@@ -41,6 +42,7 @@ pub mod autopilot;
 pub mod dots;
 mod expiries;
 pub mod history;
+mod indexes;
 mod judging;
 mod losses;
 mod reaping;
@@ -333,7 +335,7 @@ impl Oracle {
         let Written { value, entitled, .. } = &self.ops[op];
         let what = match value {
             Some(value) if *entitled == Entitled::State => format!("{:?}", Update::decode(value)),
-            Some(value) => format!("put {:?}", String::from_utf8_lossy(&value[..value.len().min(12)])),
+            Some(value) => format!("put \"{}\"", Short(value)),
             None => "delete".to_owned(),
         };
         let entitled = match entitled {

@@ -15,6 +15,7 @@ mod clocks;
 mod extended;
 mod faults;
 mod feeds;
+mod indexes;
 mod reaping;
 mod regions;
 mod retries;
@@ -24,6 +25,7 @@ mod strong;
 pub use extended::Extended;
 pub use faults::{Fault, Faults};
 pub use feeds::FeedPlan;
+pub use indexes::IndexPlan;
 pub use reaping::Reaping;
 pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape, Script};
 pub use retries::Workload;
@@ -133,6 +135,8 @@ pub struct Plan {
     pub autopilot: Option<Policy>,
     /// `None` if no change feed is enabled.
     pub feed: Option<FeedPlan>,
+    /// `None` if no bucket has a secondary index.
+    pub indexes: Option<IndexPlan>,
     /// `None` for a single ring.
     pub regions: Option<Regions>,
     /// A ring of this many nodes counts as large, whatever the product's threshold.
@@ -268,6 +272,7 @@ impl Plan {
             extended: None,
             autopilot: None,
             feed: None,
+            indexes: None,
             regions: None,
             large_from: usize::MAX,
             custody: Custody::OFF,

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::documents::id_of;
+
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -48,6 +50,7 @@ pub struct Short<'v>(pub &'v [u8]);
 
 impl fmt::Display for Short<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}", String::from_utf8_lossy(&self.0[..self.0.len().min(12)]).trim_end_matches('.'))
+        let id = id_of(self.0);
+        write!(formatter, "{}", String::from_utf8_lossy(&id[..id.len().min(12)]).trim_end_matches('.'))
     }
 }

@@ -45,6 +45,7 @@ mod feeds;
 pub mod hint_store;
 mod hints;
 mod host;
+mod indexes;
 mod listing;
 mod local_gets;
 mod losing;
@@ -73,6 +74,7 @@ use clients::Client;
 use executor::Executor;
 use faults::FaultEnd;
 use feeds::Feeds;
+use indexes::Indexing;
 use network::Network;
 use node::Node;
 pub use operators::Outcome;
@@ -127,6 +129,7 @@ pub struct World {
     oracle: Oracle,
     watches: Watches,
     feeds: Feeds,
+    indexing: Indexing,
     piloting: Piloting,
     region: RegionState,
     trace: Trace,
@@ -172,6 +175,7 @@ impl World {
             locked_out: BTreeSet::new(),
             watches: Watches::new(plan.seed, &layout),
             feeds: Feeds::new(&plan, &layout),
+            indexing: Indexing::default(),
             piloting: Piloting::default(),
             region: RegionState::new(plan.nodes),
             decided: BTreeMap::from([(1, layout)]),
@@ -200,6 +204,7 @@ impl World {
         world.set_reap_after(world.plan.reaping.after_ms.filter(|_| world.plan.reaps()));
         (0..world.plan.nodes).for_each(|node| world.edit_settings(node, |it| world.plan.custody.found(it)));
         world.start_autopilot();
+        world.start_indexing();
         if let Some(node) = world.plan.faulty_clock().filter(|_| world.plan.faults.rate(Fault::WrongClock) > 0) {
             world.step_clock(node);
         }

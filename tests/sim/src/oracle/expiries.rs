@@ -319,7 +319,7 @@ impl Oracle {
     }
 
     /// Whether no operator has given up any of a key's writes.
-    pub(super) fn is_whole(&self, key: KeyNumber) -> bool {
+    pub fn is_whole(&self, key: KeyNumber) -> bool {
         !self.keys[key].was_bereft && self.keys[key].abandoned.is_empty()
     }
 }

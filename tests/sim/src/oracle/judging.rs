@@ -392,26 +392,40 @@ impl Oracle {
     /// Whether a listing at `quorum` that began then must have an item: a value of it was acknowledged before, and nothing
     /// that was ever minted can have deleted it or let it expire.
     pub fn must_be_listed(&self, key: KeyNumber, began_us: u64) -> bool {
+        self.lasting_properties(key, began_us, |_, one| u64::from(one.value.is_some() && one.expires == 0)) != 0
+    }
+
+    /// The properties, as bits, that a `quorum` read which began then must see: those of a write that was acknowledged
+    /// before, which every version that can have replaced or hidden it has too. A value has none after an `expire`.
+    pub(super) fn lasting_properties(
+        &self,
+        key: KeyNumber,
+        began_us: u64,
+        properties_of: impl Fn(usize, &MintedVersion) -> u64,
+    ) -> u64 {
         let (truth, quorum) = (&self.keys[key], self.demand(&Consistency::ATOMIC));
-        let is_safe = |dots: &Dots| {
-            let heirs = self.with_replacing_duplicates(key, dots);
-            let is_revised = |one: &MintedVersion| truth.revisions.iter().any(|it| it.put == one.op);
-            let mut ending = truth
-                .minted
-                .iter()
-                .enumerate()
-                .filter(|(_, one)| one.value.is_none() || one.expires != 0 || is_revised(one));
-            ending.all(|(number, minting)| match truth.rule {
-                ConflictRule::LastWriterWins => dots.iter().all(|dot| truth.minted[dot].removes.contains(number)),
+        let is_revised = |one: &MintedVersion| truth.revisions.iter().any(|it| it.put == one.op);
+        let properties = |(number, one)| if is_revised(one) { 0 } else { properties_of(number, one) };
+        let properties: Vec<u64> = truth.minted.iter().enumerate().map(properties).collect();
+        let shared = |dots: &Dots, heirs: &Dots| {
+            let may_stand = |number: &usize| match truth.rule {
+                ConflictRule::LastWriterWins => !dots.iter().all(|dot| truth.minted[dot].removes.contains(*number)),
                 ConflictRule::Siblings | ConflictRule::Strong => {
-                    !dots.contains(number) && !minting.removes.meets(&heirs)
+                    dots.contains(*number) || truth.minted[*number].removes.meets(heirs)
                 }
-            })
+            };
+            let mut standing = (0..properties.len()).rev().filter(may_stand);
+            standing.try_fold(u64::MAX, |shared, number| Some(shared & properties[number]).filter(|it| *it != 0))
         };
-        let binds =
-            |known: &Acknowledgement| known.at_us < began_us && truth.ownership.must_meet(&known.demand, &quorum);
-        self.is_whole(key)
-            && truth.acknowledgements.iter().any(|known| binds(known) && is_safe(&self.ops[known.op].dots))
+        let binds = |known: &&Acknowledgement| {
+            known.at_us < began_us && truth.ownership.must_meet(&known.demand, &quorum) && self.is_whole(key)
+        };
+        let writes = truth.acknowledgements.iter().filter(binds).map(|known| &self.ops[known.op].dots);
+        writes.fold(0, |lasting, dots| {
+            // Finding the duplicates is costly, and can only take properties away.
+            let added = shared(dots, dots).filter(|at_most| at_most & !lasting != 0);
+            lasting | added.and_then(|_| shared(dots, &self.with_replacing_duplicates(key, dots))).unwrap_or(0)
+        })
     }
 
     /// Adds all versions of the retried writes that have replaced these dots: deleting one of them removes the others.

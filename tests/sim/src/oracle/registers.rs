@@ -11,6 +11,8 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use dynamo::ident::OpId;
 
+use crate::documents::id_of;
+
 /// A value's position in the chain of its key, and its name. The first position is 1; 0 means no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
@@ -152,7 +154,7 @@ impl Registers {
 }
 
 fn parse(value: &Bytes) -> Option<(Link, String)> {
-    let text = std::str::from_utf8(value).ok()?;
+    let text = std::str::from_utf8(id_of(value)).ok()?;
     let mut parts = text.split('.');
     let (depth, name, previous) = (parts.next()?.parse().ok()?, parts.next()?.to_owned(), parts.next()?.to_owned());
     Some((Link { depth, name }, previous))

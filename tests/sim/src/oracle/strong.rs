@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use dynamo::{hlc, operation::Sibling};
 
-use crate::{exemption::Exemption, world::WALL_MS};
+use crate::{documents::id_of, exemption::Exemption, world::WALL_MS};
 
 mod replay;
 #[cfg(test)]
@@ -299,5 +299,5 @@ pub fn encode(number: i64, ttl_ms: u64) -> Bytes {
 }
 
 pub fn parse(value: &[u8]) -> Option<i64> {
-    str::from_utf8(value).ok()?.trim_end().parse().ok()
+    str::from_utf8(id_of(value)).ok()?.trim_end().parse().ok()
 }

@@ -273,7 +273,7 @@ impl World {
         let mut value = format!("c{client}-{}", op_id.sequence).into_bytes();
         value.resize(value.len().max(length as usize), b'.');
         let ttl_ms = if self.random.chance(self.plan.expiring) { self.random.between(1, 20_000) } else { 0 };
-        Action::Put { value: Bytes::from(value), hash: None, basis, op_id, seen_clock: 0, ttl_ms }
+        self.with_document(Action::Put { value: Bytes::from(value), hash: None, basis, op_id, seen_clock: 0, ttl_ms })
     }
 
     pub(super) fn delete(&mut self, client: usize, basis: Basis) -> Action {
@@ -430,6 +430,7 @@ impl World {
         self.trace.line(self.now_us, || format!("c{client}: {} ended: {}", outline(&pending.operation), told(&result)));
         self.figures.count_result(&result);
         self.remember_result(client, &pending, &result);
+        result.iter().for_each(|reply| self.note_chosen(&pending.operation, &reply.outcome));
         if let Some(promise) = self.clients[client].awaited.remove(&token) {
             return promise.set(result);
         }

@@ -347,6 +347,7 @@ impl World {
 
     pub(super) fn lose_directory(&mut self, node: usize, disk: Disk) {
         self.nodes[node].disk = disk;
+        self.nodes[node].indexes.clear();
         self.nodes[node].unreadable.clear();
         self.nodes[node].hint_store = HintStore::default();
         (0..self.plan.keys).for_each(|key| self.oracle.destroyed(node, key));

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The bucket and name of each test group. The ids of the first two collide in their first 32 bits.
-const GROUPS: [(&str, &str); 4] =
+pub(super) const GROUPS: [(&str, &str); 4] =
     [("default", "user 24733"), ("default", "user 70552"), ("default", "user 24733"), (BUCKET_LWW, "user 24733")];
 
 /// The page that a client is listing.

@@ -34,6 +34,7 @@ use super::{
     hint_store::HintStore,
     hints::HintCommit,
     host::{Control, Tables},
+    indexes::{IndexMemory, StoredIndexes},
     local_gets::Unconfirmed,
     moving::Waiting,
     peers::Peer,
@@ -54,6 +55,7 @@ use crate::{
 pub(super) struct Node {
     pub(super) disk: Disk,
     pub(super) hint_store: HintStore,
+    pub(super) indexes: StoredIndexes,
     pub(super) process: Option<Process>,
     pub(super) paused_until_us: u64,
     /// When the node last resumed after a pause. Events that were due before then may be late.
@@ -108,6 +110,7 @@ pub(super) struct Process {
     pub(super) control: Rc<Control>,
     pub(super) audits: Audits,
     pub(super) evictions: Evictions,
+    pub(super) indexes: IndexMemory,
     /// Unreadable records that were not reported to maintenance yet.
     pub(super) corrupt: Vec<StoreKey>,
     /// A commit failed: no more commits until the next start.
@@ -150,6 +153,7 @@ impl Node {
         Self {
             disk,
             hint_store: HintStore::default(),
+            indexes: StoredIndexes::default(),
             process: None,
             paused_until_us: 0,
             resumed_us: 0,
@@ -251,6 +255,7 @@ impl World {
             control: Rc::new(Control::load(self, node)),
             audits: Audits::default(),
             evictions: Evictions::default(),
+            indexes: IndexMemory::default(),
             corrupt: Vec::new(),
             has_failed: false,
             armed_us: None,
@@ -271,6 +276,7 @@ impl World {
         self.apply_role(node);
         self.notify(node, Notice::Started);
         self.start_control(node);
+        self.start_index_tasks(node);
         let at_us = self.now_us + self.random.around(self.plan.repair.scrub_every_ms * 1_000);
         self.queue.push(at_us, Event::Scrub { node, incarnation });
         if self.plan.changes_ring() {

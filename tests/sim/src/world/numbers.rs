@@ -38,7 +38,8 @@ impl World {
                 if_absent(Some(waiter))
             }
             (20..28, _) => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
-            (draw @ 28..60, known) if !is_old => {
+            // A document can't be incremented.
+            (draw @ 28..60, known) if !is_old && self.plan.indexes.is_none() => {
                 // A put or a delete can move the number out of these bounds, and back in.
                 let number = known.map_or(0, |(number, _)| number);
                 let bounds = match draw {
@@ -55,6 +56,7 @@ impl World {
             }
             _ => Action::Get { without_values: false },
         };
+        let action = self.with_document(action);
         Operation { address: self.oracle.address(key).clone(), consistency: Consistency::default(), action }
     }
 

@@ -35,7 +35,7 @@ impl World {
                 let value = self.oracle.registers().next(key, context, op_id, name);
                 let mut put = Action::put(value, basis, 0);
                 put.set_op_id(op_id);
-                put
+                self.with_document(put)
             }
         };
         Operation { address, consistency: Consistency::default(), action }

@@ -85,6 +85,7 @@ impl World {
     pub(super) fn coordinate(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, deadline: Tick) {
         self.judge_time(node);
         let wall_ms = self.nodes[node].wall_ms(self.now_us);
+        self.indexing.note_time(wall_ms);
         let jump_ms = self.clock_jump_ms();
         let resumed = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };

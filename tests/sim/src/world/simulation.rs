@@ -25,6 +25,7 @@ impl Simulation {
             self.converge();
         }
         self.converge_again();
+        self.judge_indexes();
         if self.violation().is_none() {
             self.judge_watches();
         }

@@ -335,6 +335,7 @@ impl World {
     }
 
     pub(super) fn apply(&mut self, node: usize, changes: &Changes) {
+        self.update_indexes(node, changes);
         self.nodes[node].disk.apply(changes);
         for (store_key, record) in &changes.records {
             let key = self.oracle.number(store_key);
