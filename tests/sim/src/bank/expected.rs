@@ -74,7 +74,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I16, Bug::TouchRevivesExpired, 2),
     (Invariant::I16, Bug::MergeUndoesExpire, 0),
     (Invariant::I16, Bug::ReplacedTtlOverrides, 159),
-    (Invariant::I17, Bug::ListPassesCut, 3),
+    (Invariant::I17, Bug::ListPassesCut, 9),
     (Invariant::I18, Bug::RemovesOnOwnSuspicion, 1),
     (Invariant::I18, Bug::AutopilotAcceptsLoss, 1),
     (Invariant::I19, Bug::JoinDelayNeverEnds, 0),
