@@ -14,7 +14,7 @@ pub mod upkeep;
 
 use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     codec::{Codec, structure},
@@ -60,7 +60,8 @@ pub struct Catalog(BTreeMap<Vec<u8>, Vec<Arc<Definition>>>);
 impl Definition {
     /// Identifies the index in a node's store and in cursors.
     pub fn hash(&self) -> u64 {
-        xxh3_64(&self.encode())
+        let names = [&self.bucket, &self.name].into_iter().chain(&self.fields);
+        names.fold(self.is_grouped.into(), |hash, name| xxh3_64_with_seed(name.as_bytes(), hash))
     }
 
     /// Fails unless the names and fields are valid.

@@ -106,7 +106,7 @@ impl Definition {
             let is_rejected = is_map(value) && !bug::is_on(Bug::IndexOfMaps);
             return if is_rejected { Err(Unindexable::Map) } else { Ok(Vec::new()) };
         };
-        let mut combinations = vec![Vec::new()];
+        let mut combinations: Vec<Vec<u8>> = Vec::new();
         for (at, path) in self.fields.iter().enumerate() {
             let mut choices = Vec::new();
             members.collect(path, &mut choices).map_err(|HugeExponent| Unindexable::HugeExponent)?;
@@ -118,14 +118,14 @@ impl Definition {
             if choices.is_empty() {
                 choices.push(vec![MISSING, END]);
             }
-            if combinations.len() * choices.len() > ENTRIES_MAX {
+            if combinations.len().max(1) * choices.len() > ENTRIES_MAX {
                 return Err(Unindexable::TooManyEntries);
             }
             if longest(&combinations) + longest(&choices) > FIELD_BYTES_MAX + 2 * (at + 1) {
                 return Err(Unindexable::TooLong);
             }
-            let extend = |earlier: &Vec<u8>| choices.iter().map(|field| [&earlier[..], field].concat()).collect();
-            combinations = combinations.iter().flat_map::<Vec<_>, _>(extend).collect();
+            let pairs = combinations.iter().flat_map(|earlier| choices.iter().map(move |field| [&earlier[..], field]));
+            combinations = if at == 0 { choices } else { pairs.map(|pair| pair.concat()).collect() };
         }
         let bytes: usize = combinations.iter().map(Vec::len).sum();
         if bytes > ALL_FIELDS_BYTES_MAX { Err(Unindexable::TooManyEntries) } else { Ok(combinations) }

@@ -68,21 +68,16 @@ impl<'j> Members<'j> {
 /// `None` for an object or an array.
 pub(super) fn encode(value: &RawValue) -> Result<Option<Vec<u8>>, HugeExponent> {
     let json = value.get();
-    let mut field = match json.as_bytes().first() {
-        Some(b'n') => vec![NULL],
-        Some(b'f') => vec![FALSE],
-        Some(b't') => vec![TRUE],
+    Ok(Some(match json.as_bytes().first() {
+        Some(b'n') => vec![NULL, END],
+        Some(b'f') => vec![FALSE, END],
+        Some(b't') => vec![TRUE, END],
         Some(b'-' | b'0'..=b'9') => encode_number(json)?,
         Some(b'"') if let Ok(Text(bytes)) = serde_json::from_str(json) => {
-            let mut field = Vec::with_capacity(bytes.len() + 2);
-            field.push(STRING);
-            field.extend(bytes.iter().map(|byte| byte + 1));
-            field
+            [STRING].into_iter().chain(bytes.iter().map(|byte| byte + 1)).chain([END]).collect()
         }
         Some(_) | None => return Ok(None),
-    };
-    field.push(END);
-    Ok(Some(field))
+    }))
 }
 
 /// The tags of the fields that have the same type as this one.
@@ -99,8 +94,9 @@ fn encode_number(json: &str) -> Result<Vec<u8>, HugeExponent> {
     let (is_negative, magnitude) = json.strip_prefix('-').map_or((false, json), |magnitude| (true, magnitude));
     let (mantissa, exponent) = magnitude.split_once(['e', 'E']).unwrap_or((magnitude, "0"));
     let fraction = mantissa.split_once('.').map_or("", |(_, fraction)| fraction);
-    let mut digits: Vec<u8> = mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0').collect();
-    let Some(last) = digits.iter().rposition(|digit| *digit != b'0') else { return Ok(vec![ZERO]) };
+    let mut digits = Vec::with_capacity(mantissa.len());
+    digits.extend(mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0'));
+    let Some(last) = digits.iter().rposition(|digit| *digit != b'0') else { return Ok(vec![ZERO, END]) };
     let exponent = i64::from(exponent.parse::<i32>().map_err(|_| HugeExponent)?);
     let exponent = exponent + digits.len() as i64 - fraction.len() as i64;
     if exponent.abs() >= EXPONENT_BIAS {
@@ -113,5 +109,5 @@ fn encode_number(json: &str) -> Result<Vec<u8>, HugeExponent> {
     let (tag, biased) =
         if is_negative { (NEGATIVE, EXPONENT_BIAS - exponent) } else { (POSITIVE, EXPONENT_BIAS + exponent) };
     let exponent = [21, 14, 7, 0].map(|shift| 0x80 | (biased >> shift).to_le_bytes()[0]);
-    Ok([&[tag][..], &exponent, &digits].concat())
+    Ok([&[tag][..], &exponent, &digits, &[END]].concat())
 }

@@ -169,6 +169,7 @@ fn definitions_travel_in_the_shared_settings_and_keep_their_bytes() {
         entry_of(&index(&["a", "b"]), "k", r#"{"a": -1.5, "b": "a"}"#),
         b"\x06\xbf\xff\xff\xff84\xff\0\x09b\0\x02k"
     );
+    assert_eq!(definition.hash(), 9_400_651_925_291_706_391);
     let catalog = Catalog::of(&settings.shared());
     assert!(catalog.contains(&definition) && catalog.check_addition(&definition).is_ok());
     assert_eq!(catalog.check_addition(&index(&["b"])).unwrap_err().code, ErrorCode::Conflict);

@@ -2,9 +2,9 @@
 //!
 //! A strong key needs more. Suppose that A and B have chosen `unpaid`, C is stale, and B accepts `paid` from a proposer
 //! that dies. The records of B and C no longer have `unpaid`, yet a get through A and C returns it. So an owner keeps the
-//! entries of a replaced value as *leftovers*, until it has taken part in a strong read of the key. After that, no get can
-//! return the replaced value. For the same reason, a new index or owner has to read each key before it *confirms* a
-//! partition.
+//! entries of a replaced value as *leftovers*, until it has taken part in a strong read of the key. After that, this
+//! owner's vote no longer matters: either no get can return the replaced value, or a majority has accepted it anew. For the
+//! same reason, a new index or owner has to read each key before it *confirms* a partition.
 
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::ops::Bound;

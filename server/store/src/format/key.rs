@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     /// The first eight bytes, padded with zeros. They decide nearly every comparison.
-    pub(super) head: u64,
-    /// The whole key. Only the keys of hints are too long to be inline.
+    head: u64,
+    /// The whole key. Those of records are inline.
     bytes: SmallVec<u8, 32>,
 }
 

@@ -17,6 +17,9 @@ const CHUNK_ENTRIES: usize = 1_024;
 /// Maximum length of a merged run. Such a merge takes about a millisecond, during which readers wait.
 const RUN_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 128 << 10 };
 
+/// A key that is out of order is inserted into the last run while that is shorter than this, and does not begin another.
+const SHORT_RUN_ENTRIES: usize = 32;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     chunks: Chunks,
@@ -33,9 +36,13 @@ struct Chunks(Vec<Vec<(Key, NewValue)>>);
 /// A key prefix, which decides nearly every comparison, and the index of the key's entry.
 #[derive(Clone, Copy, Debug)]
 struct RunEntry {
-    head: u64,
+    head: Head,
     number: u32,
 }
+
+/// The first 32 bytes of a key, padded with zeros. The keys of an index have their first 9 to 20 bytes in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Head(u64, u64, u64, u64);
 
 impl Entries {
     pub(super) fn len(&self) -> usize {
@@ -60,7 +67,7 @@ impl Entries {
 
     /// Inserts a change. Returns the entry's previous change, if any.
     pub(super) fn insert(&mut self, key: Key, changed: NewValue) -> Option<NewValue> {
-        let (hash, place) = (hash(&key), RunEntry { head: key.head, number: self.len() as u32 });
+        let (hash, place) = (hash(&key), RunEntry { head: Head::of(&key), number: self.len() as u32 });
         match self.by_hash.entry(spread(hash), |found| self.chunks.has(*found, hash, &key), |found| spread(found.0)) {
             Entry::Occupied(found) => return Some(std::mem::replace(self.chunks.changed(found.get().1), changed)),
             Entry::Vacant(free) => free.insert((hash, place.number)),
@@ -69,6 +76,9 @@ impl Entries {
         // The keys of a group commit arrive sorted, so they form one run.
         match self.runs.last_mut() {
             Some(run) if run.last().is_some_and(|last| self.chunks.order(last, &place).is_lt()) => run.push(place),
+            Some(run) if run.len() < SHORT_RUN_ENTRIES => {
+                run.insert(run.partition_point(|other| self.chunks.order(other, &place).is_lt()), place);
+            }
             Some(_) | None => self.begin_run(place),
         }
         None
@@ -80,11 +90,11 @@ impl Entries {
         from: Bound<&[u8]>,
         is_forward: bool,
     ) -> impl Iterator<Item = (&Key, &NewValue)> + use<'_> {
-        let from = from.map(Key::from);
-        let is_before = |place: &RunEntry| match &from {
-            Bound::Included(from) | Bound::Excluded(from) if place.head != from.head => place.head < from.head,
-            Bound::Included(from) => self.chunks.get(place.number).0 < *from,
-            Bound::Excluded(from) => self.chunks.get(place.number).0 <= *from,
+        let from = from.map(|key| (Head::of(key), key));
+        let is_before = |place: &RunEntry| match from {
+            Bound::Included((head, _)) | Bound::Excluded((head, _)) if place.head != head => place.head < head,
+            Bound::Included((_, from)) => self.chunks.get(place.number).0[..] < *from,
+            Bound::Excluded((_, from)) => self.chunks.get(place.number).0[..] <= *from,
             Bound::Unbounded => false,
         };
         let parts = self.runs.iter().map(|run| run.split_at(run.partition_point(is_before)));
@@ -129,7 +139,18 @@ impl Entries {
             earlier.sort_by(|left, right| self.chunks.order(left, right));
             self.runs.pop();
         }
-        self.runs.push(vec![place]);
+        let mut run = Vec::with_capacity(SHORT_RUN_ENTRIES);
+        run.push(place);
+        self.runs.push(run);
+    }
+}
+
+impl Head {
+    fn of(key: &[u8]) -> Self {
+        let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
+        let bytes: [u8; 32] = key.first_chunk().copied().unwrap_or_else(padded);
+        let word = |at: usize| u64::from_be_bytes(bytes.as_chunks().0[at]);
+        Self(word(0), word(1), word(2), word(3))
     }
 }
 
@@ -193,10 +214,10 @@ mod tests {
     #[test]
     fn entries_are_found_and_ordered_as_in_a_tree() {
         let (mut entries, mut model, mut random) = (Entries::default(), BTreeMap::new(), Random::new(1));
-        // Many have the same first eight bytes.
+        // Many have the same first 32 bytes.
         let key = |random: &mut Random| {
-            let bytes = [random.below(40).to_be_bytes(), random.next_u64().to_be_bytes()].concat();
-            Key::from(&bytes[..*random.choose(&[3, 8, 9, 9, 16])])
+            let words = [random.below(40), 0, random.below(2), 0, random.next_u64()];
+            Key::from(&words.map(u64::to_be_bytes).concat()[..*random.choose(&[3, 8, 24, 32, 33, 33, 40])])
         };
         for round in 0..600_u32 {
             let mut group: Vec<Key> = (0..random.below(30)).map(|_| key(&mut random)).collect();

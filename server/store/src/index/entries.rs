@@ -119,7 +119,7 @@ impl Scope {
             Self::Group(bits) => [&[GROUP][..], &bits.to_be_bytes()].concat(),
             Self::Bucket(name) => [&[BUCKET][..], name, &[0]].concat(),
             Self::Cache(name) => [&[CACHE][..], name, &[0]].concat(),
-            Self::Values(definition) => [&[VALUES][..], &definition.hash().to_be_bytes()].concat(),
+            Self::Values(definition) => key_of_entry(definition, &[]),
         }
     }
 
@@ -161,21 +161,11 @@ impl Scope {
         };
         let live = definition.entries_of_record(record).into_iter().filter(|(_, expires)| !marker.has_pruned(*expires));
         let store = |(entry, expires): (Vec<u8>, u64)| {
-            let key = self.key_of_entry(&entry);
+            let key = key_of_entry(definition, &entry);
             let value = Entry::encode_secondary(&key, store_key, expires, &entry);
             (key, value)
         };
         live.map(store).collect()
-    }
-
-    /// The key under which an entry of a secondary index is stored.
-    pub(crate) fn key_of_entry(&self, entry: &[u8]) -> Vec<u8> {
-        let mut key = self.prefix();
-        match entry.get(..CUT_BYTES) {
-            Some(cut) => key.extend(cut.iter().chain(&xxh3_128(entry).to_be_bytes())),
-            None => key.extend_from_slice(entry),
-        }
-        key
     }
 
     /// The key of a record's only entry, and its value if it needs one. `None` for a record of another scope. Not for a
@@ -266,14 +256,25 @@ impl<'e> Entry<'e> {
     }
 }
 
+/// The key under which an entry of a secondary index is stored.
+pub(crate) fn key_of_entry(definition: &Definition, entry: &[u8]) -> Vec<u8> {
+    let hash = definition.hash().to_be_bytes();
+    match entry.get(..CUT_BYTES) {
+        Some(cut) => [&[VALUES][..], &hash, cut, &xxh3_128(entry).to_be_bytes()].concat(),
+        None => [&[VALUES][..], &hash, entry].concat(),
+    }
+}
+
 /// Tree nodes have their own checks.
 pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     key < &[INDEXES][..] || value.split_last_chunk().is_some_and(|(content, sum)| *sum == checksum(key, content))
 }
 
 fn seal(key: &[u8], parts: &[&[u8]]) -> Bytes {
-    let content = parts.concat();
-    [&content[..], &checksum(key, &content)].concat().into()
+    let mut sealed = Vec::with_capacity(parts.iter().map(|part| part.len()).sum::<usize>() + size_of::<u64>());
+    parts.iter().for_each(|part| sealed.extend_from_slice(part));
+    sealed.extend(checksum(key, &sealed));
+    sealed.into()
 }
 
 fn checksum(key: &[u8], content: &[u8]) -> [u8; 8] {

@@ -3,7 +3,7 @@
 
 use std::{
     collections::VecDeque,
-    ops::ControlFlow,
+    ops::{ControlFlow, Range},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64},
@@ -29,6 +29,12 @@ use crate::{
 /// The time limit of one step, during which writes wait.
 pub(crate) const STEP_TIME: Duration = Duration::from_millis(2);
 
+/// While a shard gets writes, the build or drop of a secondary index rests this many times as long as each step took.
+const REST_FACTOR: u32 = 3;
+
+/// How long after its last write a shard counts as getting writes.
+const BUSY_FOR: Duration = Duration::from_millis(200);
+
 /// The index state that a shard's readers and writer share.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
@@ -42,6 +48,7 @@ pub(crate) struct Indexes {
     /// Number of deleted entries that listings have skipped because no checkpoint has removed them yet.
     pub(crate) skipped: AtomicU64,
     pub(crate) gaps: Gaps,
+    pub(crate) pacing: Mutex<Pacing>,
     /// A damaged record that has stopped a build.
     pub(crate) blocker: Mutex<Option<StoreKey>>,
     /// The secondary indexes that the cluster has; `None` until the node has said so.
@@ -61,6 +68,15 @@ pub(crate) struct Indexes {
     pub(crate) steps_left: Mutex<Option<usize>>,
     /// The job queue, whose first job is running. Only the writer removes jobs.
     pub(crate) jobs: Mutex<VecDeque<Job>>,
+}
+
+/// Limits the share of the writer's time that secondary indexes take from clients. Building one reads the whole shard.
+#[derive(Debug, Default)]
+pub(crate) struct Pacing {
+    /// The shard's number of writes at the last step.
+    writes: u64,
+    busy_until: Option<Instant>,
+    rests_until: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -98,7 +114,30 @@ pub(crate) enum Phase {
     Done,
 }
 
+impl Pacing {
+    /// `writes` counts the writes that the shard has stored.
+    pub(crate) fn note_step(&mut self, step: Range<Instant>, writes: u64) {
+        if std::mem::replace(&mut self.writes, writes) != writes {
+            self.busy_until = Some(step.end + BUSY_FOR);
+        }
+        let is_busy = self.busy_until.is_some_and(|until| step.end < until);
+        // A step that has waited for a stalled disk is no reason to stop.
+        self.rests_until = is_busy.then(|| step.end + (REST_FACTOR * (step.end - step.start)).min(BUSY_FOR));
+    }
+
+    /// How long the next step has to wait.
+    pub(crate) fn rest(&self, now: Instant) -> Option<Duration> {
+        self.rests_until.filter(|until| now < *until).map(|until| until - now)
+    }
+}
+
 impl Job {
+    pub(crate) fn is_paced(&self) -> bool {
+        matches!(self.scope, Scope::Values(_))
+            && !matches!(self.phase, Phase::Start | Phase::Done)
+            && self.purpose != Purpose::Scrub
+    }
+
     pub(crate) fn review(scope: Scope) -> Self {
         Self { scope, purpose: Purpose::Review, phase: Phase::Start, from: Vec::new(), bytes: 0 }
     }
@@ -142,4 +181,20 @@ pub(crate) fn walk_briefly(
         if matches!(result, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Instant, Pacing};
+
+    #[test]
+    fn a_build_rests_only_while_the_shard_gets_writes() {
+        let (mut pacing, start) = (Pacing::default(), Instant::now());
+        let mut rest_ms = |at_ms: u64, writes| {
+            let [began, ended] = [at_ms, at_ms + 2].map(|ms| start + Duration::from_millis(ms));
+            pacing.note_step(began..ended, writes);
+            pacing.rest(ended).map(|rest| rest.as_millis())
+        };
+        assert_eq!([rest_ms(0, 0), rest_ms(10, 1), rest_ms(100, 1), rest_ms(300, 1)], [None, Some(6), Some(6), None]);
+    }
 }

@@ -149,7 +149,10 @@ impl Shard {
                 [Job { purpose: Purpose::Reset, phase: Phase::RemoveAll, from: vec![INDEXES], ..Job::scrub() }].into();
         }
         let budget_us = &self.indexes.scrub_budget_us;
-        let may_run = |job: &Job| job.purpose != Purpose::Scrub || budget_us.load(Ordering::Relaxed) > 0;
+        let may_run = |job: &Job| match job.purpose {
+            Purpose::Scrub => budget_us.load(Ordering::Relaxed) > 0,
+            _ => !job.is_paced() || self.indexes.pacing.lock().rest(Instant::now()).is_none(),
+        };
         let Some(next) = jobs.iter().position(may_run) else { return false };
         jobs.rotate_left(next);
         let (mut job, began) = (jobs[0].clone(), Instant::now());
@@ -163,6 +166,9 @@ impl Shard {
         if job.purpose == Purpose::Scrub {
             let took_us = began.elapsed().as_micros() as u64 + 1;
             budget_us.store(budget_us.load(Ordering::Relaxed).saturating_sub(took_us), Ordering::Relaxed);
+        }
+        if job.is_paced() {
+            self.indexes.pacing.lock().note_step(began..Instant::now(), self.gauges.writes.load(Ordering::Relaxed));
         }
         jobs.pop_front();
         let has_ended = job.phase == Phase::Done;
@@ -371,6 +377,11 @@ impl Step<'_> {
                 }
             };
             let keeps_later = matches!(job.scope, Scope::Values(_)) && !entries.is_empty() && keeps_leftovers(record);
+            // The build has just removed what it does not need, and has verified the rest.
+            if matches!(job.scope, Scope::Values(_)) && !marker.is_complete && !keeps_later {
+                entries.into_iter().for_each(|(key, value)| changes.put(TREES, key[..].into(), Some(value)));
+                return Ok(());
+            }
             for (key, value) in entries {
                 match view.get(TREES, &key)? {
                     Some(old) if *old == *value => {}

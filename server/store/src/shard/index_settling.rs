@@ -1,7 +1,10 @@
 //! Stores what strong reads have shown about the secondary indexes of strong buckets ([`dynamo::index::upkeep`]): it
 //! settles cleared leftovers, and records confirmed epochs. The writer does this between group commits.
 
-use std::{sync::atomic::Ordering, time::Instant};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
 
 use dynamo::{index::upkeep::Leftover, record};
 
@@ -46,11 +49,11 @@ impl Shard {
             if record.as_ref().is_some_and(|record| record::verify(&key, record).is_err()) {
                 continue;
             }
-            let (change, scope) = (definition.settle(&entry, record.as_deref()), Scope::Values(definition));
-            if let Some(marker) = marker(edit, &scope, &mut markers)?
-                && !(Secondary { gaps: &self.indexes.gaps, scope: &scope, marker })
-                    .change(edit, &key, &entry, change)?
-            {
+            let (change, scope) =
+                (definition.settle(&entry, record.as_deref()), Scope::Values(Arc::clone(&definition)));
+            let Some(marker) = marker(edit, &scope, &mut markers)? else { continue };
+            let index = Secondary { gaps: &self.indexes.gaps, scope: &scope, definition: &definition, marker };
+            if !index.change(edit, &key, &entry, change)? {
                 self.report_damaged_index();
             }
         }

@@ -16,7 +16,7 @@ use dynamo::{
 use super::state::Shard;
 use crate::{
     index::{
-        entries::{Entry, Marker, RecordChange, Scope, is_sound},
+        entries::{Entry, Marker, RecordChange, Scope, is_sound, key_of_entry},
         gaps::Gaps,
         jobs::Job,
     },
@@ -34,6 +34,7 @@ const GAP_SAMPLING: u8 = 8;
 pub(super) struct Secondary<'s> {
     pub(super) gaps: &'s Gaps,
     pub(super) scope: &'s Scope,
+    pub(super) definition: &'s Arc<Definition>,
     pub(super) marker: Marker,
 }
 
@@ -68,8 +69,8 @@ pub(crate) fn update(
             let is_intact = match (marker, &scope) {
                 (None, _) => true,
                 (Some(marker), Scope::Values(definition)) => {
-                    let index = Secondary { gaps: &shard.indexes.gaps, scope: &scope, marker };
-                    index.update(edit, definition, change, leftovers)?
+                    let index = Secondary { gaps: &shard.indexes.gaps, scope: &scope, definition, marker };
+                    index.update(edit, change, leftovers)?
                 }
                 (Some(marker), _) => update_entry(edit, &shard.indexes.gaps, &scope, marker, change)?,
             };
@@ -116,7 +117,11 @@ fn update_entry(
     }
     let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);
     let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };
-    write_entry(edit, gaps, is_sampled.then_some(scope), key, value.filter(|_| after.is_some()))
+    let value = value.filter(|_| after.is_some());
+    if value.is_none() && edit.get(TREES, &key)?.is_none() {
+        return edit.committed.has_sound_neighbours(TREES, &key, is_sound);
+    }
+    write_entry(edit, gaps, is_sampled.then_some(scope), key, value)
 }
 
 impl Secondary<'_> {
@@ -124,14 +129,13 @@ impl Secondary<'_> {
     fn update(
         &self,
         edit: &mut Edit<'_, Tables>,
-        definition: &Arc<Definition>,
         RecordChange { key, before, after }: &RecordChange,
         leftovers: &mut Vec<Leftover>,
     ) -> Result<bool, ReadError> {
         let before = before.as_deref().filter(|record| record::verify(key, record).is_ok());
-        for (entry, change) in definition.changes(before, after.as_deref()) {
+        for (entry, change) in self.definition.changes(before, after.as_deref()) {
             if change == EntryChange::Leave {
-                leftovers.push(Leftover { definition: Arc::clone(definition), entry });
+                leftovers.push(Leftover { definition: Arc::clone(self.definition), entry });
             } else if !self.change(edit, key, &entry, change)? {
                 return Ok(false);
             }
@@ -147,7 +151,7 @@ impl Secondary<'_> {
         entry: &[u8],
         change: EntryChange,
     ) -> Result<bool, ReadError> {
-        let key = self.scope.key_of_entry(entry);
+        let key = key_of_entry(self.definition, entry);
         let expires = match change {
             EntryChange::Put(expires) => Some(expires),
             EntryChange::Remove => None,
@@ -181,13 +185,12 @@ fn write_entry(
             gaps.split(&key);
             edit.put(TREES, &key, value);
         }
-        None if edit.get(TREES, &key)?.is_some() => {
+        None => {
             edit.delete(TREES, &key);
             if let Some(scope) = sampled {
                 gaps.note_deleted(scope, key);
             }
         }
-        None => {}
     }
     Ok(true)
 }

@@ -9,7 +9,10 @@ use super::writer::Writer;
 use crate::{
     format::changeset::Changeset,
     index::jobs::STEP_TIME,
-    lmdb::space::{Pressure, SpaceNeeded},
+    lmdb::{
+        schema::TREES,
+        space::{Pressure, SpaceNeeded},
+    },
     wal::{abort_reason::AbortReason, edit::Edit},
 };
 
@@ -63,14 +66,12 @@ impl Writer {
         }
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         // One put may be the index's marker (its header entry), which does not count as growth.
-        let grows = changes.entries().filter(|(_, _, value)| value.is_some()).count() > 1;
+        let puts = || changes.table(TREES).filter(|(_, value)| value.is_some());
+        let grows = puts().count() > 1;
         if !self.shard.health.is_sound() || usage.pressure() != Pressure::Free && grows {
             return Err(AbortReason::Full);
         }
-        changes
-            .entries()
-            .filter(|(_, _, value)| value.is_some())
-            .for_each(|(_, key, _)| self.shard.indexes.gaps.split(key));
+        puts().for_each(|(key, _)| self.shard.indexes.gaps.split(key));
         let (writes, bytes) = (changes.len() as u64, changes.bytes() as u64);
         self.log.prepare(
             &mut self.space,

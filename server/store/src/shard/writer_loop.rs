@@ -157,7 +157,11 @@ impl Writer {
             } else if took < GROUP_TIME_MAX / 2 {
                 writes_max = (writes_max * 2).min(GROUP_WRITES_MAX);
             }
-            let idle_timeout = if self.do_idle_work() { Duration::ZERO } else { IDLE };
+            // An index build may be resting. The earlier time is used so that the end of its rest is not missed.
+            let before_work = Instant::now();
+            let has_work = self.do_idle_work();
+            let rest = shard.indexes.pacing.lock().rest(before_work);
+            let idle_timeout = if has_work { Duration::ZERO } else { rest.unwrap_or(IDLE) };
             timeout = expiry.step(&mut self).map_or(idle_timeout, |pause| pause.min(idle_timeout));
         }
         self.close();
