@@ -27,8 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after reads have failed, as they do without a majority.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How often a key is read before its partition is put off. The first read may only bring this node up to date.
-const READS_MAX: usize = 4;
+/// The pauses before a key is read again, after which its partition is put off. The first read may only bring this node up
+/// to date, and a busy node refuses some.
+const REREAD_PAUSES_MS: [u64; 4] = [0, 10, 50, 250];
 
 /// What this module needs from a node.
 #[expect(async_fn_in_trait, reason = "its futures stay on one thread")]
@@ -43,8 +44,8 @@ pub trait IndexOwner {
     /// Asks the store to record [`Build::confirmed_epoch`], unless the index was built again.
     fn store_confirmation(&self, definition: &Arc<Definition>, build: Build);
     fn has_received(&self, known: &Members, partition: u32) -> bool;
-    /// The next keys of a bucket and its groups that have a record here, and the key after which more follow. Fails if a
-    /// record is damaged.
+    /// The next keys of a bucket and its groups that have a record here, in order, and the key after which more follow.
+    /// Fails if a record is damaged.
     async fn keys(
         &self,
         bucket: &str,
@@ -64,7 +65,8 @@ pub trait IndexOwner {
 pub struct Build {
     /// Changes when the index is built again while the process runs.
     pub id: u64,
-    /// The last epoch in which the node had confirmed all its partitions; 0 for none. It is stored with the index.
+    /// The last epoch in which the node had confirmed all its partitions; 0 for none. It is stored with the index. As in
+    /// ballots, the region's ballot base is added, so that a region that is promoted has to confirm again.
     pub confirmed_epoch: u64,
 }
 
@@ -74,11 +76,15 @@ pub struct Confirmations(Mutex<BTreeMap<u64, Confirmed>>);
 
 #[derive(Debug, Default)]
 struct Confirmed {
-    /// The build and the number of partition bits that they refer to.
-    basis: (u64, u8),
+    /// The build, the ballot base and the number of partition bits that they refer to.
+    basis: (u64, u64, u8),
     /// The epoch in which each partition was confirmed.
     epochs: BTreeMap<u32, u64>,
 }
+
+/// Where the reads of a partition were put off: the key after which they continue, by the hash of the definition and the
+/// partition. It holds only for that build and that epoch plus ballot base.
+type Cursors = BTreeMap<(u64, u32), ((u64, u64), Option<StoreKey>)>;
 
 /// Never returns.
 pub async fn run(owner: &impl IndexOwner) {
@@ -97,12 +103,12 @@ pub fn covered(
     if !known.layout().is_strong(&definition.bucket) {
         return received.collect();
     }
-    let (me, confirmations) = (owner.cluster().id(), owner.confirmations().0.lock());
-    let recent =
-        confirmations.get(&definition.hash()).filter(|it| it.basis == (build.id, known.layout().partition_bits));
+    let (me, base) = (owner.cluster().id(), owner.cluster().region_role().ballot_base);
+    let (confirmations, basis) = (owner.confirmations().0.lock(), (build.id, base, known.layout().partition_bits));
+    let recent = confirmations.get(&definition.hash()).filter(|recent| recent.basis == basis);
     let is_confirmed = |partition: &u32| {
         let epoch = recent.and_then(|recent| recent.epochs.get(partition)).copied().unwrap_or(0);
-        stays_confirmed(&known.ring, me, *partition, epoch.max(build.confirmed_epoch))
+        stays_confirmed(&known.ring, me, *partition, epoch.max(build.confirmed_epoch.saturating_sub(base)))
     };
     received.filter(is_confirmed).collect()
 }
@@ -130,9 +136,13 @@ async fn clear_leftovers(owner: &impl IndexOwner) {
         // The entries of a partition that this node has lost answer no query.
         let address = |leftover: &Leftover| leftover.definition.address(&leftover.entry).filter(is_own);
         let mut unread: BTreeMap<_, _> = leftovers.iter().filter_map(address).map(|it| (it.store_key, it)).collect();
+        // A secondary region answers no queries of strong buckets, and confirms its partitions if it is promoted.
+        if !owner.cluster().region_role().is_primary {
+            unread.clear();
+        }
         read(owner, &mut unread).await;
         let is_read = |leftover: &Leftover| address(leftover).is_none_or(|it| !unread.contains_key(&it.store_key));
-        let is_full = leftovers.len() >= BATCH_KEYS;
+        let is_full = leftovers.len() >= BATCH_KEYS / 2;
         let cleared: Vec<_> = leftovers.into_iter().filter(is_read).collect();
         let has_failed = cleared.is_empty() && !unread.is_empty();
         owner.clear_leftovers(cleared);
@@ -143,11 +153,14 @@ async fn clear_leftovers(owner: &impl IndexOwner) {
 }
 
 async fn confirm_indexes(owner: &impl IndexOwner) {
+    let mut cursors = Cursors::new();
     loop {
         let (indexes, mut pause) = (owner.strong_indexes().await, POLL_INTERVAL);
-        owner.confirmations().0.lock().retain(|hash, _| indexes.iter().any(|index| index.hash() == *hash));
+        let exists = |hash: u64| indexes.iter().any(|index| index.hash() == hash);
+        owner.confirmations().0.lock().retain(|hash, _| exists(*hash));
+        cursors.retain(|(hash, _), _| exists(*hash));
         for definition in &indexes {
-            if !confirm(owner, definition).await {
+            if !confirm(owner, definition, &mut cursors).await {
                 pause = RETRY_PAUSE;
             }
         }
@@ -156,20 +169,30 @@ async fn confirm_indexes(owner: &impl IndexOwner) {
 }
 
 /// Returns false if it has to wait for other nodes.
-async fn confirm(owner: &impl IndexOwner, definition: &Arc<Definition>) -> bool {
-    let known = owner.cluster().members();
+async fn confirm(owner: &impl IndexOwner, definition: &Arc<Definition>, cursors: &mut Cursors) -> bool {
+    let (known, role) = (owner.cluster().members(), owner.cluster().region_role());
+    if !role.decides {
+        return false;
+    }
     let (epoch, bits) = (known.layout().epoch, known.layout().partition_bits);
-    let Some(build) = owner.build(definition).filter(|build| build.confirmed_epoch < epoch) else { return true };
+    let confirmed_epoch = role.ballot_base + epoch;
+    let Some(build) = owner.build(definition).filter(|it| it.confirmed_epoch < confirmed_epoch) else { return true };
+    let (hash, attempt, basis) = (definition.hash(), (build.id, confirmed_epoch), (build.id, role.ballot_base, bits));
     let (unconfirmed, mut count) = unconfirmed(owner, &known, (definition, build));
     for partition in unconfirmed {
-        if bug::is_on(Bug::IndexBuildSkipsRead) || read_partition(owner, &definition.bucket, (partition, bits)).await {
+        let mut after = cursors.remove(&(hash, partition)).filter(|(of, _)| *of == attempt).and_then(|(_, key)| key);
+        if bug::is_on(Bug::IndexBuildSkipsRead)
+            || read_partition(owner, &definition.bucket, (partition, bits), &mut after).await
+        {
             let mut confirmations = owner.confirmations().0.lock();
-            let recent = confirmations.entry(definition.hash()).or_default();
-            if recent.basis != (build.id, bits) {
-                *recent = Confirmed { basis: (build.id, bits), epochs: BTreeMap::new() };
+            let recent = confirmations.entry(hash).or_default();
+            if recent.basis != basis {
+                *recent = Confirmed { basis, epochs: BTreeMap::new() };
             }
             recent.epochs.insert(partition, epoch);
             count += 1;
+        } else {
+            cursors.insert((hash, partition), (attempt, after));
         }
         if owner.cluster().layout().epoch != epoch || owner.build(definition).is_none() {
             return true;
@@ -177,27 +200,36 @@ async fn confirm(owner: &impl IndexOwner, definition: &Arc<Definition>) -> bool 
     }
     let is_done = count == owned(&known, 0..known.layout().partitions()).count();
     if is_done {
-        owner.store_confirmation(definition, Build { confirmed_epoch: epoch, ..build });
+        owner.store_confirmation(definition, Build { confirmed_epoch, ..build });
     }
     is_done
 }
 
-/// Returns whether this node has taken part in a read of every key.
-async fn read_partition(owner: &impl IndexOwner, bucket: &str, partition: (u32, u8)) -> bool {
-    let mut after = None;
+/// Returns whether this node has taken part in a read of every key. Otherwise, it has up to `after`.
+async fn read_partition(
+    owner: &impl IndexOwner,
+    bucket: &str,
+    partition: (u32, u8),
+    after: &mut Option<StoreKey>,
+) -> bool {
     loop {
-        let Ok((keys, next)) = owner.keys(bucket, partition, after).await else { return false };
+        let Ok((keys, next)) = owner.keys(bucket, partition, *after).await else { return false };
         for batch in keys.chunks(BATCH_KEYS) {
             let mut unread = batch.iter().map(|address| (address.store_key, address.clone())).collect();
-            for _ in 0..READS_MAX {
-                read(owner, &mut unread).await;
+            read(owner, &mut unread).await;
+            for pause_ms in REREAD_PAUSES_MS {
+                if !unread.is_empty() {
+                    owner.sleep(Duration::from_millis(pause_ms)).await;
+                    read(owner, &mut unread).await;
+                }
             }
             if !unread.is_empty() {
                 return false;
             }
+            *after = batch.last().map(|address| address.store_key);
         }
-        after = next;
-        if after.is_none() {
+        *after = next;
+        if next.is_none() {
             return true;
         }
     }
@@ -206,10 +238,6 @@ async fn read_partition(owner: &impl IndexOwner, bucket: &str, partition: (u32, 
 /// Reads keys, and removes those from `unread` in whose read this node has taken part. A majority of the others could agree
 /// on an older value than this node's, and leave open whether that is ever chosen.
 async fn read(owner: &impl IndexOwner, unread: &mut BTreeMap<StoreKey, Address>) {
-    // A secondary region stores only values that were chosen.
-    if !owner.cluster().region_role().is_primary {
-        unread.clear();
-    }
     if unread.is_empty() {
         return;
     }

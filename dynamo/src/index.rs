@@ -14,8 +14,6 @@ pub mod upkeep;
 
 use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
 use crate::{
     codec::{Codec, structure},
     crdt::{Kind, update::Update},
@@ -33,9 +31,16 @@ pub const FIELDS_MAX: usize = 4;
 /// The maximum length of a field's path, which also bounds the depth to which values are parsed.
 const PATH_BYTES_MAX: usize = 128;
 
+/// Enough for most encoded definitions.
+const ENCODED_BYTES_USUAL: usize = 128;
+
 /// The maximum size of the names and definitions in the cluster settings, which other features need too. It suffices for
-/// thousands of indexes. The name of a dropped index stays there.
+/// thousands of indexes. The name of a dropped index stays there, so it can be used again up to twice this size.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
+
+/// The maximum number of names, including dropped ones, in the buckets of a user who is no operator. One user then can't
+/// take all the room.
+const OWNED_NAMES_MAX: usize = 256;
 
 /// The size of an entry of the settings, besides the names of its bucket and index, and its definition.
 const SETTING_OVERHEAD_BYTES: usize = 38;
@@ -58,10 +63,12 @@ structure!(Definition { bucket, name, fields, is_grouped });
 pub struct Catalog(BTreeMap<Vec<u8>, Vec<Arc<Definition>>>);
 
 impl Definition {
-    /// Identifies the index in a node's store and in cursors.
+    /// Identifies the index in a node's store and in cursors. It is cryptographic, because a user who could make up a
+    /// definition with the hash of another would read that index's entries.
     pub fn hash(&self) -> u64 {
-        let names = [&self.bucket, &self.name].into_iter().chain(&self.fields);
-        names.fold(self.is_grouped.into(), |hash, name| xxh3_64_with_seed(name.as_bytes(), hash))
+        let mut encoded = Vec::with_capacity(ENCODED_BYTES_USUAL);
+        self.write(&mut encoded);
+        u64::from_le_bytes(blake3::hash(&encoded).as_bytes().as_chunks().0[0])
     }
 
     /// Fails unless the names and fields are valid.
@@ -81,18 +88,21 @@ impl Definition {
         Err(Failure::new(ErrorCode::InvalidRequest, problem + "; nothing was changed"))
     }
 
-    /// Fails if the settings have no room for the index.
-    pub fn check_room(&self, settings: &Settings) -> Result<(), Failure> {
-        let sizes =
-            settings.under(INDEX_SETTINGS).map(|(name, value)| name.len() + value.len() + SETTING_OVERHEAD_BYTES);
-        if sizes.sum::<usize>() < SETTINGS_BYTES_MAX {
+    /// Fails if the settings have no room for the index. `is_owned` selects the buckets whose names count toward its
+    /// creator's limit.
+    pub fn check_room(&self, settings: &Settings, is_owned: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        let bytes: usize =
+            settings.under(INDEX_SETTINGS).map(|(name, value)| name.len() + value.len() + SETTING_OVERHEAD_BYTES).sum();
+        let owned = Catalog::buckets_with_names(settings).filter(|bucket| is_owned(bucket));
+        let is_new = settings.get(&self.setting()).is_none();
+        let problem = if bytes >= SETTINGS_BYTES_MAX << u8::from(!is_new) {
+            "the definitions and the names of dropped indexes have filled the cluster's room for them".into()
+        } else if is_new && owned.count() >= OWNED_NAMES_MAX {
+            format!("an owner's buckets can have {OWNED_NAMES_MAX} names of indexes, including dropped ones")
+        } else {
             return Ok(());
-        }
-        let message = format!(
-            "the cluster has no room for index {}; nothing was changed. The definitions of indexes and the names of \
-             dropped ones may take 256 KiB",
-            self.name
-        );
+        };
+        let message = format!("{problem}; nothing was changed. Use the bucket and the name of a dropped index again");
         Err(Failure::new(ErrorCode::TooLarge, message))
     }
 
@@ -115,6 +125,11 @@ impl Catalog {
     pub fn of(settings: &Settings) -> Self {
         let definitions = settings.under(INDEX_SETTINGS).filter_map(|(_, value)| Definition::decode(value).ok());
         definitions.filter(|definition| definition.check().is_ok()).map(Arc::new).collect()
+    }
+
+    /// The bucket of each index that exists or was dropped.
+    pub fn buckets_with_names(settings: &Settings) -> impl Iterator<Item = String> {
+        settings.under(INDEX_SETTINGS).filter_map(|(name, _)| Some(name.split_once('/')?.0.into()))
     }
 
     pub fn is_empty(&self) -> bool {

@@ -169,7 +169,7 @@ fn definitions_travel_in_the_shared_settings_and_keep_their_bytes() {
         entry_of(&index(&["a", "b"]), "k", r#"{"a": -1.5, "b": "a"}"#),
         b"\x06\xbf\xff\xff\xff84\xff\0\x09b\0\x02k"
     );
-    assert_eq!(definition.hash(), 9_400_651_925_291_706_391);
+    assert_eq!(definition.hash(), 3_102_037_146_577_787_688);
     let catalog = Catalog::of(&settings.shared());
     assert!(catalog.contains(&definition) && catalog.check_addition(&definition).is_ok());
     assert_eq!(catalog.check_addition(&index(&["b"])).unwrap_err().code, ErrorCode::Conflict);
@@ -212,4 +212,15 @@ fn only_a_read_that_began_after_an_entry_was_last_left_clears_it() {
     queue.leave(leftover(3));
     assert_eq!([queue.pop_cleared(), queue.pop_cleared()], [Some(leftover(2)), None]);
     assert_eq!([queue.take(3), queue.take(3)], [vec![leftover(4)], [1, 3, 4].map(leftover).to_vec()]);
+}
+
+#[test]
+fn the_names_of_dropped_indexes_are_bounded_and_can_be_used_again() {
+    let named = |number: usize| Definition { name: format!("{number}"), ..index(&["a"]) };
+    for (dropped, expected) in [(255, [true, true]), (256, [false, true]), (6_000, [false, false])] {
+        let mut settings = Settings::default();
+        (0..dropped).for_each(|number| named(number).remove(&mut settings, 1, NodeId(1)));
+        let has_room = |number| [true, false].map(|is_owned| named(number).check_room(&settings, |_| is_owned).is_ok());
+        assert_eq!((has_room(dropped), has_room(0)), (expected, [true, true]), "{dropped}");
+    }
 }

@@ -150,8 +150,9 @@ impl Membership {
         });
         let Some(known) = secondary.filter(|_| self.layout().is_strong(bucket)) else { return Ok(()) };
         let primary = known.list.name(known.list.primary);
-        let message =
-            format!("a strong bucket can be scanned, listed and watched only in the primary region, {primary}");
+        let message = format!(
+            "a strong bucket can be scanned, listed, queried and watched only in the primary region, {primary}"
+        );
         Err(Failure::new(ErrorCode::Unsupported, message))
     }
 }

@@ -45,7 +45,8 @@ pub(super) async fn answer(driver: &Rc<Driver>, header: &RequestHeader, query: &
     let building = Answer { definition: Arc::clone(&definition), listing: None };
     let Some(build) = owner.build(&definition) else { return Ok(building) };
     let covered = indexes::covered(&owner, &known, (&definition, build), query.partitions(known.layout()));
-    if covered.is_empty() && build.confirmed_epoch == 0 && known.layout().is_strong(&definition.bucket) {
+    let is_new = build.confirmed_epoch <= membership.region_role().ballot_base;
+    if is_new && covered.is_empty() && known.layout().is_strong(&definition.bucket) {
         return Ok(building);
     }
     let covered: Arc<[u32]> = covered.into();

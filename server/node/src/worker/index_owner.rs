@@ -34,7 +34,7 @@ impl NodeIndexes<'_> {
     /// confirming the partitions.
     pub fn progress(&self, definition: &Arc<Definition>) -> Option<f64> {
         let (known, built) = (self.cluster().members(), self.0.node.store.index_progress(definition));
-        if !known.layout().is_strong(&definition.bucket) {
+        if !known.layout().is_strong(&definition.bucket) || !self.cluster().region_role().is_primary {
             return built;
         }
         let Some(build) = self.build(definition) else { return Some(built.unwrap_or(0.0) / 2.0) };

@@ -89,9 +89,9 @@ impl Store {
         }
     }
 
-    /// Takes up to `count` leftovers of each shard ([`Leftovers::take`](dynamo::index::upkeep::Leftovers::take)).
+    /// Takes about `count` leftovers at most ([`Leftovers::take`](dynamo::index::upkeep::Leftovers::take)).
     pub fn take_leftovers(&self, count: usize) -> Vec<Leftover> {
-        self.shards().flat_map(|shard| shard.indexes.leftovers.lock().take(count)).collect()
+        self.shards().flat_map(|shard| shard.indexes.leftovers.lock().take(count.div_ceil(self.shards.len()))).collect()
     }
 
     /// Has leftovers settled in the background ([`Leftovers::clear`](dynamo::index::upkeep::Leftovers::clear)).

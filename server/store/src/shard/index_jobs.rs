@@ -106,14 +106,15 @@ impl Shard {
     /// that nobody queries.
     fn review_secondary_after(&self, scope: &Scope, purpose: Purpose) {
         let Some(wanted) = self.indexes.wanted.lock().clone() else { return };
-        let is_due = |definition: &Definition| {
-            wanted.contains(definition) != self.indexes.maintained.lock().contains(definition)
+        let is_due = |definition: &Definition| match wanted.contains(definition) {
+            true => !self.indexes.maintained.lock().contains(definition) && self.gauges.pressure() == Pressure::Free,
+            false => self.indexes.maintained.lock().contains(definition),
         };
         match scope {
             _ if purpose == Purpose::Reset => {
                 wanted.iter().for_each(|it| self.request(Job::review(Scope::Values(Arc::clone(it)))));
             }
-            Scope::Values(definition) if is_due(definition) && self.gauges.pressure() == Pressure::Free => {
+            Scope::Values(definition) if is_due(definition) => {
                 self.request(Job::review(scope.clone()));
             }
             Scope::Values(_) | Scope::Group(_) | Scope::Bucket(_) | Scope::Cache(_) => {}

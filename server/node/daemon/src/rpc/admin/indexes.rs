@@ -1,7 +1,7 @@
 //! Handles the `Admin.indexes` RPC, which lists, adds and drops secondary indexes. Any user of a bucket can see them, and
 //! the users who own it can change them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control::ClusterState;
 use dynamo::{
@@ -69,10 +69,14 @@ impl Admin {
         membership.check_enabled(Feature::Indexes)?;
         let names: Vec<_> = added.iter().map(|index| (&index.name, &index.fields)).collect();
         let act = format!("add indexes {names:?} to bucket {bucket}");
+        let is_limited = !self.may(Role::Operator, "*");
+        let mut owned: BTreeSet<String> = Catalog::buckets_with_names(&membership.state().settings.get()).collect();
+        owned.insert(bucket.to_owned());
+        owned.retain(|bucket| is_limited && self.may(Role::Owner, bucket));
         let add = move |settings: &mut Settings, wall_ms, node| {
             for index in &added {
                 Catalog::of(settings).check_addition(index)?;
-                index.check_room(settings)?;
+                index.check_room(settings, |bucket| owned.contains(bucket))?;
                 index.store(settings, wall_ms, node);
             }
             Ok(())
