@@ -120,9 +120,14 @@ impl Pacing {
         if std::mem::replace(&mut self.writes, writes) != writes {
             self.busy_until = Some(step.end + BUSY_FOR);
         }
-        let is_busy = self.busy_until.is_some_and(|until| step.end < until);
+        let is_busy = self.is_busy(step.end);
         // A step that has waited for a stalled disk is no reason to stop.
         self.rests_until = is_busy.then(|| step.end + (REST_FACTOR * (step.end - step.start)).min(BUSY_FOR));
+    }
+
+    /// Whether a job has just run beside clients' writes.
+    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        self.busy_until.is_some_and(|until| now < until)
     }
 
     /// How long the next step has to wait.

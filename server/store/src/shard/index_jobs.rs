@@ -35,6 +35,9 @@ use crate::{
 /// Maximum number of index entries per step, which bounds the size of a commit.
 const STEP_ENTRIES: usize = 4_096;
 
+/// The same for a secondary index while clients write, because they wait for a step and its commit.
+const BUSY_STEP_ENTRIES: usize = 384;
+
 /// Maximum number of queued jobs. Further requests are ignored, since readers repeat them. A scrub is exempt, because
 /// it would not be repeated.
 const JOBS_MAX: usize = 256;
@@ -118,6 +121,14 @@ impl Shard {
                 self.request(Job::review(scope.clone()));
             }
             Scope::Values(_) | Scope::Group(_) | Scope::Bucket(_) | Scope::Cache(_) => {}
+        }
+    }
+
+    fn step_entries(&self, job: &Job) -> usize {
+        if job.is_paced() && self.indexes.pacing.lock().is_busy(Instant::now()) {
+            BUSY_STEP_ENTRIES
+        } else {
+            STEP_ENTRIES
         }
     }
 
@@ -337,7 +348,7 @@ impl Step<'_> {
         let prefix = if is_reset { Vec::new() } else { job.scope.prefix() };
         let is_beyond = |key: &[u8]| matches!(&job.phase, Phase::RemoveExpired { last, .. } if key > &last[..]);
         let is_own = |key: &[u8]| key.starts_with(&prefix) && !is_beyond(key);
-        let next = walk_briefly(view, TREES, &job.from, is_own, STEP_ENTRIES, |key, value| {
+        let next = walk_briefly(view, TREES, &job.from, is_own, shard.step_entries(job), |key, value| {
             match Entry::decode(value).filter(|_| is_sound(key, value)) {
                 None if !is_reset => shard.report_damaged_index(),
                 Some(entry) if !is_obsolete(view, key, &entry)? => {}
@@ -358,7 +369,7 @@ impl Step<'_> {
         let prefix = if let Scope::Group(bits) = job.scope { bits.to_be_bytes().to_vec() } else { Vec::new() };
         let from = job.from.clone().max([&prefix[..], &[0]].concat());
         let is_own = |key: &[u8]| key.starts_with(&prefix);
-        let next = walk_briefly(view, RECORDS, &from, is_own, STEP_ENTRIES, |key, record| {
+        let next = walk_briefly(view, RECORDS, &from, is_own, shard.step_entries(job), |key, record| {
             let store_key = StoreKey(key.try_into().unwrap_or_default());
             let entries = match record::summary(&store_key, record) {
                 Ok(summary) => job.scope.entries(&store_key, (record, &summary), marker),

@@ -117,11 +117,14 @@ fn update_entry(
     }
     let is_sampled = matches!(scope, Scope::Group(_)) && key.0[31].is_multiple_of(GAP_SAMPLING);
     let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };
-    let value = value.filter(|_| after.is_some());
-    if value.is_none() && edit.get(TREES, &key)?.is_none() {
-        return edit.committed.has_sound_neighbours(TREES, &key, is_sound);
+    if !edit.committed.has_sound_neighbours(TREES, &key, is_sound)? {
+        return Ok(false);
     }
-    write_entry(edit, gaps, is_sampled.then_some(scope), key, value)
+    let value = value.filter(|_| after.is_some());
+    if value.is_some() || edit.get(TREES, &key)?.is_some() {
+        write_entry(edit, gaps, is_sampled.then_some(scope), key, value);
+    }
+    Ok(true)
 }
 
 impl Secondary<'_> {
@@ -164,33 +167,23 @@ impl Secondary<'_> {
         };
         let expires = expires.filter(|expires| !self.marker.has_pruned(*expires));
         let value = expires.map(|expires| Entry::encode_secondary(&key, store_key, expires, entry));
-        let sampled = store_key.0[31].is_multiple_of(GAP_SAMPLING).then_some(self.scope);
-        write_entry(edit, self.gaps, sampled, key, value)
+        // A new entry could stand between a damaged one and the range that it has left. A removal hides nothing.
+        if value.is_some() && !edit.committed.has_sound_neighbours(TREES, &key, is_sound)? {
+            return Ok(false);
+        }
+        write_entry(edit, self.gaps, store_key.0[31].is_multiple_of(GAP_SAMPLING).then_some(self.scope), key, value);
+        Ok(true)
     }
 }
 
-/// Puts or deletes an entry, unless it or a neighbor is damaged. `sampled` is its scope if a gap is to be searched for.
-fn write_entry(
-    edit: &mut Edit<'_, Tables>,
-    gaps: &Gaps,
-    sampled: Option<&Scope>,
-    key: Vec<u8>,
-    value: Option<Bytes>,
-) -> Result<bool, ReadError> {
-    if !edit.committed.has_sound_neighbours(TREES, &key, is_sound)? {
-        return Ok(false);
+/// Puts or deletes an entry. `sampled` is its scope if a gap is to be searched for.
+fn write_entry(edit: &mut Edit<'_, Tables>, gaps: &Gaps, sampled: Option<&Scope>, key: Vec<u8>, value: Option<Bytes>) {
+    if let Some(value) = value {
+        gaps.split(&key);
+        return edit.put(TREES, &key, value);
     }
-    match value {
-        Some(value) => {
-            gaps.split(&key);
-            edit.put(TREES, &key, value);
-        }
-        None => {
-            edit.delete(TREES, &key);
-            if let Some(scope) = sampled {
-                gaps.note_deleted(scope, key);
-            }
-        }
+    edit.delete(TREES, &key);
+    if let Some(scope) = sampled {
+        gaps.note_deleted(scope, key);
     }
-    Ok(true)
 }

@@ -138,7 +138,9 @@ impl Writer {
             };
             let (began, writes) = (Instant::now(), group.writes);
             let committing_us = shard.gauges.commit_us.load(Ordering::Relaxed);
-            shard.tables.is_shared.store(group.is_shared, Ordering::Relaxed);
+            // An index build is bulk work too.
+            let is_shared = group.is_shared || shard.indexes.pacing.lock().is_busy(began);
+            shard.tables.is_shared.store(is_shared, Ordering::Relaxed);
             self.serve(group);
             refusals.update(&shard, began);
             let flush_us = shard.gauges.commit_us.load(Ordering::Relaxed) - committing_us;
