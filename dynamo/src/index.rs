@@ -167,8 +167,8 @@ impl Catalog {
             Ok(known) => {
                 let (kind, fields) = (if known.is_grouped { "a group index" } else { "an index" }, &known.fields);
                 let message = format!(
-                    "bucket {bucket} already has {kind} {name} on {fields:?}; nothing was changed. Use another name, or \
-                     drop that index first"
+                    "the name {name} is taken in bucket {bucket} by {kind} on {fields:?}; nothing was changed. Use another \
+                     name, or drop that index first"
                 );
                 Err(Failure::new(ErrorCode::Conflict, message))
             }

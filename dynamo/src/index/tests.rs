@@ -189,7 +189,12 @@ fn a_replaced_entry_is_removed_unless_its_key_is_strong() {
             let object = record::decode_of(&address, &record).unwrap();
             record::encode(&address, &if is_strong { object.into_register() } else { object })
         });
-        definition.changes(Some(&before), Some(&after)).into_iter().map(|(_, change)| change).collect::<Vec<_>>()
+        definition
+            .changes(Some(&before), Some(&after))
+            .entries
+            .into_iter()
+            .map(|(_, change)| change)
+            .collect::<Vec<_>>()
     };
     let (one, two) = (r#"{"a": 1}"#, r#"{"a": 2}"#);
     assert_eq!(changes((one, 0), (two, 9), false), [EntryChange::Put(9), EntryChange::Remove]);

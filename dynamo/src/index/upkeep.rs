@@ -36,6 +36,14 @@ pub enum EntryChange {
     Leave,
 }
 
+/// How one record's entries differ from another's.
+#[derive(Debug, Default)]
+pub struct Changes {
+    pub entries: Vec<(Vec<u8>, EntryChange)>,
+    /// By how many the record's own entries have grown, and by how many bytes. Leftovers don't count.
+    pub growth: (i64, i64),
+}
+
 /// An entry that a strong key's record no longer needs, or not for as long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leftover {
@@ -63,14 +71,15 @@ enum Stage {
 
 impl Definition {
     /// What changes when one verified record replaces another. `None` stands for an absent or damaged record.
-    pub fn changes(&self, before: Option<&[u8]>, after: Option<&[u8]>) -> Vec<(Vec<u8>, EntryChange)> {
+    pub fn changes(&self, before: Option<&[u8]>, after: Option<&[u8]>) -> Changes {
         if before.zip(after).is_some_and(|(old, new)| record::values(old).eq(record::values(new))) {
-            return Vec::new();
+            return Changes::default();
         }
         let [mut old, new] =
             [before, after].map(|record| record.map(|it| self.entries_of_record(it)).unwrap_or_default());
         let keeps_old = after.is_some_and(keeps_leftovers) && !bug::is_on(Bug::IndexVoteRemovesEntry);
-        let mut changes = Vec::new();
+        let [old_bytes, new_bytes] = [&old, &new].map(|entries| entries.keys().map(Vec::len).sum::<usize>() as i64);
+        let (growth, mut changes) = ((new.len() as i64 - old.len() as i64, new_bytes - old_bytes), Vec::new());
         for (entry, expires) in new {
             let change = match old.remove(&entry) {
                 Some(former) if former == expires || bug::is_on(Bug::IndexTouchSkipped) => continue,
@@ -82,7 +91,7 @@ impl Definition {
         }
         let replaced = if keeps_old { EntryChange::Leave } else { EntryChange::Remove };
         changes.extend(old.into_keys().map(|entry| (entry, replaced)));
-        changes
+        Changes { entries: changes, growth }
     }
 
     /// What becomes of a leftover that was [cleared](Leftovers::clear), given the key's verified record.

@@ -104,8 +104,8 @@ async fn await_builds(client: &Client, wanted: &[IndexSpec]) -> Result<(), Error
             (before, progressed) = (progress, Instant::now());
         } else if progressed.elapsed() > timeout(client).max(STALL_MIN) {
             return Err(Error::index_building(format!(
-                "the build of index {name} makes no progress. A node may be full or have damaged records; see `quorate \
-                 status`"
+                "the build of index {name} makes no progress. A node may be short of space or have damaged records, or the \
+                 bucket may be far over a quota; see `quorate status`"
             )));
         }
         sleep(pause).await;

@@ -113,7 +113,10 @@ fn distinct(nodes: impl Iterator<Item = NodeIndex>) -> BTreeSet<NodeIndex> {
 fn add(coverage: &mut Coverage<'_>, Answer { definition, listing }: Answer) -> Result<(), Error> {
     let name = &definition.name;
     let Some(mut listing) = listing.filter(|_| definition == *coverage.definition()) else {
-        return Err(Error::index_building(format!("index {name} is still being built; retry later")));
+        return Err(Error::index_building(format!(
+            "index {name} is still being built; retry later. A build waits while a node is short of space, or the bucket is \
+             far over a quota; `quorate status` shows its progress"
+        )));
     };
     for item in &mut listing.list.items {
         item.result.take_if(|result| !is_usable(&result.outcome, true));

@@ -98,6 +98,26 @@ def test_a_bucket_at_its_quota_answers_queries_and_indexes_no_refused_value(node
         assert posts.index("mine").count("ann") == statuses.count(204) > 0
 
 
+def test_entries_count_toward_a_quota_and_a_build_waits_far_above_it(node: Node, root: str) -> None:
+    # Each entry repeats its key, so one value has 50 kB of them.
+    tagged = {f"{number:0200}": json.dumps({"tags": list(range(200))}) for number in range(1_000)}
+    with connect(node, root) as db:
+        small = db.ensure_bucket("small", max_bytes=50_000, indexes={"tags": ["tags"]})
+        small.put(*next(iter(tagged.items())))
+        wait_until(lambda: ask(node, "PUT", "/v1/buckets/small/keys/k", b"{}", bearer(root)).status == 507)
+        small.drop_index("tags")
+        wait_until(lambda: ask(node, "PUT", "/v1/buckets/small/keys/k", b"{}", bearer(root)).status == 204)
+
+        large = db.ensure_bucket("large", max_bytes=2_000_000)
+        large.put_many(tagged)
+        command(node, "index", "add", "tags", "tags", "--bucket", "large", token=root)
+        with pytest.raises(quorate.UnavailableError, match="still being built"):
+            large.index("tags").count(7, timeout=3)
+        assert 0 < large.indexes()[0].progress < 1
+        db.ensure_bucket("large", max_bytes=0, indexes={"tags": ["tags"]})
+        assert large.index("tags").count(7) == len(tagged)
+
+
 def test_the_values_of_a_query_count_toward_the_rate_limit(node: Node, root: str) -> None:
     reader = bearer(command(node, "auth", "add", "hasty", "--read", "orders", token=root))
     command(node, "auth", "limit", "hasty", "--operations", "1", token=root)

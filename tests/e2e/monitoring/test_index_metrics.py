@@ -45,6 +45,22 @@ def test_a_build_that_lacks_space_is_shown_and_answers_no_query_until_it_ends(wo
     assert posts.index("tags").count(7) == 200
 
 
+def test_a_small_store_builds_an_index_that_fits_and_frees_one_that_has_filled_it(world: Regions) -> None:
+    ring = world.start("eu", 1, {"max_bytes": 16 << 20})
+    posts, value = ring.db.bucket("posts", codec=quorate.codecs.json), {"tags": list(range(50))}
+    posts.put_many({f"{number:0200}": value for number in range(200)})
+    ring.db.ensure_bucket("posts", indexes={"tags": ["tags"]})
+    assert posts.index("tags").count(7) == 200
+
+    with pytest.raises(quorate.QuorateError) as refusal:
+        for number in range(200, 2_000):
+            posts.put(f"{number:0200}", value)
+    assert refusal.value.code == "storage_full"
+    posts.drop_index("tags")
+    wait_for(lambda: ring.metric("store_used_bytes") < 4 << 20)
+    posts.put("more", value)
+
+
 def test_owners_read_strong_keys_to_build_an_index_and_to_remove_leftovers(world: Regions) -> None:
     ring = world.start("eu", 3, {"buckets.orders.conflict_rule": "strong"})
     orders = ring.db.bucket("orders", codec=quorate.codecs.json)

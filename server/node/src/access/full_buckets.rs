@@ -29,6 +29,9 @@ const CACHE_TTL: Duration = Duration::from_millis(50);
 /// A result is cached for at least this many times as long as it took to compute: a user may own very many buckets.
 const KNOWN_TIMES: u32 = 20;
 
+/// An index build waits at this multiple of a quota. It is above one, so that a full bucket can rebuild a damaged index.
+const BUILD_QUOTA_FACTOR: u64 = 2;
+
 #[derive(Default)]
 pub(super) struct FullBuckets {
     /// For each bucket, why it refuses new values, if it does.
@@ -171,6 +174,17 @@ impl Access {
             ),
             "auth limit",
         ))
+    }
+
+    /// Whether a bucket or its owner stores so much more than its quota that its indexes must not be built further.
+    pub(crate) fn is_far_over_quota(&self, bucket: &str) -> bool {
+        let snapshot = self.snapshot();
+        let exceeds =
+            |bytes: Option<u64>, quota: u64| quota > 0 && bytes > Some(quota.saturating_mul(BUILD_QUOTA_FACTOR));
+        let mut owners = snapshot.quotas.owners(bucket).filter_map(|name| Some((name, snapshot.table.user(name)?)));
+        snapshot.limits_storage
+            && (exceeds(self.store.bucket_bytes(bucket), snapshot.table.bucket_limits(bucket).stored_bytes)
+                || owners.any(|(name, user)| exceeds(self.owned_bytes(name, user), user.limits.stored_bytes)))
     }
 
     fn owned_bytes(&self, name: &str, user: &User) -> Option<u64> {

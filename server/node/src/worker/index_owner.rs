@@ -1,6 +1,7 @@
-//! Gives [`control::indexes`] access to this node's store and coordinator.
+//! The background work of this node's secondary indexes. It gives [`control::indexes`] access to the store and the
+//! coordinator, and applies quotas to builds.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
 use control::{
     ClusterState,
@@ -20,8 +21,11 @@ use tokio::{task::yield_now, time::timeout};
 use super::{Driver, OwnOperations};
 use crate::range_reads::FOR_PEERS;
 
-/// How often to check whether an indexed bucket has become strong, while none is.
+/// How often to check whether an indexed bucket has become strong while none is, and whether a build has stopped.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often quotas are checked during a build, which can add a few megabytes in that time.
+const QUOTA_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The timeout of a batch of reads.
 const READ_TIMEOUT_MS: u32 = 2_000;
@@ -125,7 +129,22 @@ impl IndexOwner for NodeIndexes<'_> {
     }
 }
 
-/// Makes the strong reads of this node's indexes, forever.
+/// Never returns.
 pub(super) async fn run(driver: Rc<Driver>) {
-    indexes::run(&NodeIndexes(&driver)).await;
+    let owner = NodeIndexes(&driver);
+    tokio::join!(indexes::run(&owner), apply_quotas(&driver));
+}
+
+/// Pauses the builds of buckets that are far over a quota. Otherwise an owner could fill the node by indexing what fits.
+async fn apply_quotas(driver: &Driver) {
+    let node = &driver.node;
+    loop {
+        let (changed, catalog) = (node.membership.indexes.changed.notified(), node.membership.indexes());
+        let building = catalog.iter().filter(|index| node.store.index_progress(index).is_some());
+        let mut buckets: BTreeSet<String> = building.map(|index| index.bucket.clone()).collect();
+        let pause = if buckets.is_empty() { IDLE_INTERVAL } else { QUOTA_INTERVAL };
+        buckets.retain(|bucket| node.access.is_far_over_quota(bucket));
+        node.store.pause_index_builds(&buckets);
+        drop(timeout(pause, changed).await);
+    }
 }

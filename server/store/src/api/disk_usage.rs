@@ -29,16 +29,18 @@ impl Store {
         })
     }
 
-    /// Returns the size of a bucket's records on this node. `None` if it can't be read, or during the recount that
+    /// Returns the size of a bucket's records and secondary indexes on this node. `None` if it can't be read, or during the recount that
     /// follows an upgrade once.
     pub fn bucket_bytes(&self, bucket: &str) -> Option<u64> {
         let name = bucket_metadata_name(bucket.as_bytes());
-        self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
+        let records: u64 = self.shards().map(|shard| shard.bucket_bytes(&name)).sum::<Option<_>>()?;
+        Some(records + self.index_bytes(|other| other == bucket))
     }
 
     /// [`Self::bucket_bytes`], divided into entries and tombstones. `None` while either is being counted.
     pub fn bucket_size(&self, bucket: &str) -> Option<CacheSize> {
         let entry_bytes: u64 = self.shards().map(|shard| shard.entry_bytes(bucket.as_bytes())).sum::<Option<_>>()?;
+        let entry_bytes = entry_bytes + self.index_bytes(|other| other == bucket);
         Some(CacheSize { entry_bytes, tombstone_bytes: self.bucket_bytes(bucket)?.saturating_sub(entry_bytes) })
     }
 
@@ -52,7 +54,8 @@ impl Store {
     /// Sums [`Self::bucket_bytes`] over all buckets whose names start with `beginning`.
     pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
         let name = bucket_metadata_name(beginning.as_bytes());
-        self.shards().map(|shard| shard.bucket_bytes_from(&name, u64::MAX)).sum()
+        let records: u64 = self.shards().map(|shard| shard.bucket_bytes_from(&name, u64::MAX)).sum::<Option<_>>()?;
+        Some(records + self.index_bytes(|bucket| bucket.starts_with(beginning)))
     }
 }
 

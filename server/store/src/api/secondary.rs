@@ -1,6 +1,9 @@
 //! Selects the secondary indexes that the shards build and maintain, reports their state, and reads their entries.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use dynamo::{
     group::{Merge, OwnerList, Query, Selection},
@@ -51,6 +54,28 @@ impl Store {
                 shard.request(Job::review(Scope::Values(Arc::clone(definition))));
             }
         }
+    }
+
+    /// Pauses the builds of these buckets' indexes, and resumes all others.
+    pub fn pause_index_builds(&self, buckets: &BTreeSet<String>) {
+        for shard in self.shards() {
+            if std::mem::replace(&mut *shard.indexes.over_quota.lock(), buckets.clone()) != *buckets {
+                shard.queue.wake();
+            }
+        }
+    }
+
+    /// The size of the secondary indexes of some buckets.
+    pub(super) fn index_bytes(&self, is_counted: impl Fn(&str) -> bool) -> u64 {
+        let of_shard = |shard: &Shard| -> u64 {
+            let maintained = Arc::clone(&shard.indexes.maintained.lock());
+            let bytes = |definition: &Arc<Definition>| {
+                let key = Scope::Values(Arc::clone(definition)).marker_key();
+                Some(Marker::decode(&key, &shard.tables.view().ok()?.get(TREES, &key).ok()??)?.bytes)
+            };
+            maintained.iter().filter(|definition| is_counted(&definition.bucket)).filter_map(bytes).sum()
+        };
+        self.shards().map(of_shard).sum()
     }
 
     /// How much of an index was built, from 0 to 1; `None` if it is complete. Resumes a build that has stopped.

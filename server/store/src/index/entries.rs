@@ -5,7 +5,7 @@
 //!
 //! | kind | key | value, followed by a checksum of both |
 //! |---|---|---|
-//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64; for a secondary index, confirmed epoch u64 and the definition |
+//! | marker | `0x80`, scope | is complete + 2 × marks plain values u8, pruned until u64; for a secondary index, confirmed epoch u64, bytes u64, counted until u64 and the definition |
 //! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut, or else `0x01` if the value is marked as plain |
 //! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
 //! | entry of a cache | scope (`0x83`, name, `0x00`), store key | store key, 0 u64 |
@@ -36,7 +36,10 @@ const CACHE: u8 = 0x83;
 pub(crate) const VALUES: u8 = 0x84;
 
 /// The size of a secondary index's marker, without its definition and checksum.
-const MARKER_BYTES: usize = 17;
+const MARKER_BYTES: usize = 33;
+
+/// The size of a secondary index's stored key and value, besides the entry itself.
+const ENTRY_OVERHEAD_BYTES: i64 = 57;
 
 /// Ends the entry of an item with a [plain](Summary::is_plain) value, which is counted without reading its record.
 const PLAIN: &[u8] = &[1];
@@ -71,6 +74,10 @@ pub(crate) struct Marker {
     pub(crate) pruned_until: u64,
     /// For a secondary index of a strong bucket: the last epoch in which the node had confirmed all its partitions.
     pub(crate) confirmed_epoch: u64,
+    /// For a secondary index: the size of the entries that the records yield, which counts toward their bucket's quota.
+    pub(crate) bytes: u64,
+    /// `bytes` includes the records whose store keys begin with a lower number. The build advances it.
+    pub(crate) counted_until: u64,
 }
 
 /// The value of an entry.
@@ -207,7 +214,10 @@ impl Marker {
     pub(crate) fn encode(self, scope: &Scope) -> Bytes {
         let flags = u8::from(self.is_complete) | u8::from(self.marks_plain) << 1;
         let secondary = match scope {
-            Scope::Values(definition) => [&self.confirmed_epoch.to_le_bytes()[..], &definition.encode()].concat(),
+            Scope::Values(definition) => {
+                let numbers = [self.confirmed_epoch, self.bytes, self.counted_until].map(u64::to_le_bytes);
+                [numbers.as_flattened(), &definition.encode()].concat()
+            }
             Scope::Group(_) | Scope::Bucket(_) | Scope::Cache(_) => Vec::new(),
         };
         seal(&scope.marker_key(), &[&[flags], &self.pruned_until.to_le_bytes(), &secondary])
@@ -221,10 +231,11 @@ impl Marker {
     /// A damaged marker is as good as none.
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let (flags, rest) = value.split_first().filter(|_| is_sound(key, value))?;
-        let (pruned_until, rest) = rest.split_last_chunk::<8>()?.0.split_first_chunk()?;
-        let (pruned_until, confirmed_epoch) =
-            (u64::from_le_bytes(*pruned_until), rest.first_chunk().copied().map_or(0, u64::from_le_bytes));
-        Some(Self { is_complete: flags & 1 != 0, marks_plain: flags & 2 != 0, pruned_until, confirmed_epoch })
+        let (numbers, _) = rest.split_last_chunk::<8>()?.0.as_chunks();
+        let [pruned_until, confirmed_epoch, bytes, counted_until] =
+            std::array::from_fn(|at| numbers.get(at).copied().map_or(0, u64::from_le_bytes));
+        let (is_complete, marks_plain) = (flags & 1 != 0, flags & 2 != 0);
+        Some(Self { is_complete, marks_plain, pruned_until, confirmed_epoch, bytes, counted_until })
     }
 }
 
@@ -241,6 +252,14 @@ impl<'e> Entry<'e> {
         seal(key, &[&store_key.0, &expires.to_le_bytes(), if entry.len() >= CUT_BYTES { entry } else { &[] }])
     }
 
+    /// What a stored entry of a secondary index adds to [`Marker::bytes`]. The part that a cut entry repeats does not count.
+    pub(crate) fn counted_bytes(key: &[u8], value: &'e [u8]) -> u64 {
+        match Self::decode(value).map_or(0, |entry| entry.sort_key.len()) {
+            0 => (key.len() + value.len()) as u64,
+            whole => stored_bytes((1, whole as i64)).unsigned_abs(),
+        }
+    }
+
     /// Whether the first of two entries lives at least as long as the second.
     pub(crate) fn outlasts(old: &'e [u8], new: &'e [u8]) -> bool {
         Self::decode(old).zip(Self::decode(new)).is_some_and(|(old, new)| upkeep::outlasts(old.expires, new.expires))
@@ -254,6 +273,11 @@ impl<'e> Entry<'e> {
     pub(crate) fn is_expired(&self, now: u64) -> bool {
         (1..=now).contains(&self.expires)
     }
+}
+
+/// The stored size of this many entries of a secondary index, with this many bytes in all.
+pub(crate) fn stored_bytes((count, bytes): (i64, i64)) -> i64 {
+    count * ENTRY_OVERHEAD_BYTES + bytes
 }
 
 /// The key under which an entry of a secondary index is stored.

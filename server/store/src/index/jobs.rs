@@ -2,7 +2,7 @@
 //! short steps.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     ops::{ControlFlow, Range},
     sync::{
         Arc,
@@ -28,6 +28,9 @@ use crate::{
 
 /// The time limit of one step, during which writes wait.
 pub(crate) const STEP_TIME: Duration = Duration::from_millis(2);
+
+/// Maximum number of index entries or records per step, which bounds the size of a commit.
+pub(crate) const STEP_ENTRIES: usize = 4_096;
 
 /// While a shard gets writes, the build or drop of a secondary index rests this many times as long as each step took.
 const REST_FACTOR: u32 = 3;
@@ -55,6 +58,8 @@ pub(crate) struct Indexes {
     pub(crate) wanted: Mutex<Option<Arc<Catalog>>>,
     /// The secondary indexes that may have a marker. Only the writer changes this, between commits.
     pub(crate) maintained: Mutex<Arc<Catalog>>,
+    /// The buckets whose secondary indexes must not be built further.
+    pub(crate) over_quota: Mutex<BTreeSet<String>>,
     pub(crate) leftovers: Mutex<Leftovers>,
     /// How often the build of a secondary index has begun since the shard was opened.
     pub(crate) builds: AtomicU64,
@@ -88,6 +93,8 @@ pub(crate) struct Job {
     pub(crate) from: Vec<u8>,
     /// The size of the records whose entries the job has checked.
     pub(crate) bytes: u64,
+    /// [`STEP_ENTRIES`], or fewer after a step that has found no space.
+    pub(crate) step_entries: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +151,14 @@ impl Job {
     }
 
     pub(crate) fn review(scope: Scope) -> Self {
-        Self { scope, purpose: Purpose::Review, phase: Phase::Start, from: Vec::new(), bytes: 0 }
+        Self {
+            scope,
+            purpose: Purpose::Review,
+            phase: Phase::Start,
+            from: Vec::new(),
+            bytes: 0,
+            step_entries: STEP_ENTRIES,
+        }
     }
 
     pub(crate) fn scrub() -> Self {
@@ -156,7 +170,7 @@ impl Job {
     }
 
     pub(crate) fn prune(scope: Scope, [from, last]: [Vec<u8>; 2], until: u64) -> Self {
-        Self { scope, purpose: Purpose::Prune, phase: Phase::RemoveExpired { until, last }, from, bytes: 0 }
+        Self { purpose: Purpose::Prune, phase: Phase::RemoveExpired { until, last }, from, ..Self::review(scope) }
     }
 
     /// Two jobs on one scope could undo each other's work.

@@ -15,6 +15,7 @@ use dynamo::{
         upkeep::{Leftover, keeps_leftovers},
     },
     record,
+    replica::SOFT_PERCENT,
 };
 
 use super::{bucket_sizes::bucket_metadata_name, state::Shard};
@@ -22,7 +23,7 @@ use crate::{
     format::changeset::Changeset,
     index::{
         entries::{Entry, INDEXED_RECORDS_MIN, MARKER, Marker, Scope, VALUES, is_sound},
-        jobs::{Job, Phase, Purpose, walk_briefly},
+        jobs::{Job, Phase, Purpose, STEP_ENTRIES, walk_briefly},
     },
     lmdb::{
         schema::{INDEXES, RECORDS, TREES},
@@ -32,10 +33,10 @@ use crate::{
     wal::read_view::{ReadError, View},
 };
 
-/// Maximum number of index entries per step, which bounds the size of a commit.
-const STEP_ENTRIES: usize = 4_096;
+/// A secondary index is built only below this disk usage, so that it can't make the shard refuse clients' writes.
+const BUILD_PERCENT_MAX: u64 = SOFT_PERCENT - 5;
 
-/// The same for a secondary index while clients write, because they wait for a step and its commit.
+/// Maximum number of entries or records per step for a secondary index while clients write, because they wait for a step and its commit.
 const BUSY_STEP_ENTRIES: usize = 384;
 
 /// Maximum number of queued jobs. Further requests are ignored, since readers repeat them. A scrub is exempt, because
@@ -125,11 +126,16 @@ impl Shard {
     }
 
     fn step_entries(&self, job: &Job) -> usize {
-        if job.is_paced() && self.indexes.pacing.lock().is_busy(Instant::now()) {
-            BUSY_STEP_ENTRIES
-        } else {
-            STEP_ENTRIES
-        }
+        let is_busy = job.is_paced() && self.indexes.pacing.lock().is_busy(Instant::now());
+        job.step_entries.min(if is_busy { BUSY_STEP_ENTRIES } else { STEP_ENTRIES })
+    }
+
+    /// Whether a job builds a secondary index, and has to wait for space or for a higher quota. It keeps its progress.
+    fn lacks_room(&self, job: &Job) -> bool {
+        let (Scope::Values(definition), Phase::AddMissing) = (&job.scope, &job.phase) else { return false };
+        let is_wanted = self.indexes.wanted.lock().as_ref().is_none_or(|wanted| wanted.contains(definition));
+        let is_full = self.gauges.space.lock().usage.used_percent() >= BUILD_PERCENT_MAX;
+        is_wanted && (is_full || self.indexes.over_quota.lock().contains(&definition.bucket))
     }
 
     /// Sets whether commits look for the marker of a secondary index.
@@ -163,6 +169,7 @@ impl Shard {
         let budget_us = &self.indexes.scrub_budget_us;
         let may_run = |job: &Job| match job.purpose {
             Purpose::Scrub => budget_us.load(Ordering::Relaxed) > 0,
+            _ if self.lacks_room(job) => false,
             _ => !job.is_paced() || self.indexes.pacing.lock().rest(Instant::now()).is_none(),
         };
         let Some(next) = jobs.iter().position(may_run) else { return false };
@@ -173,8 +180,17 @@ impl Shard {
             let mut step = Step { shard: self, view, changes: Changeset::default() };
             step.run(&mut job).map(|()| step.changes)
         });
-        let goes_on = commit(changes) && (job.phase != Phase::Done || job.purpose == Purpose::Scrub);
+        let is_committed = commit(changes);
         let mut jobs = self.indexes.jobs.lock();
+        // Space is reserved for the worst case, so a smaller step may fit.
+        let is_repeated =
+            !is_committed && (jobs[0].is_paced() || job.purpose == Purpose::Reset) && job.step_entries > 1;
+        if is_repeated {
+            job = Job { step_entries: job.step_entries / 2, ..jobs[0].clone() };
+        } else if is_committed {
+            job.step_entries = (job.step_entries + job.step_entries.div_ceil(16)).min(STEP_ENTRIES);
+        }
+        let goes_on = is_repeated || is_committed && (job.phase != Phase::Done || job.purpose == Purpose::Scrub);
         if job.purpose == Purpose::Scrub {
             let took_us = began.elapsed().as_micros() as u64 + 1;
             budget_us.store(budget_us.load(Ordering::Relaxed).saturating_sub(took_us), Ordering::Relaxed);
@@ -183,7 +199,7 @@ impl Shard {
             self.indexes.pacing.lock().note_step(began..Instant::now(), self.gauges.writes.load(Ordering::Relaxed));
         }
         jobs.pop_front();
-        let has_ended = job.phase == Phase::Done;
+        let has_ended = is_committed && job.phase == Phase::Done;
         let (scope, purpose) = (job.scope.clone(), job.purpose);
         jobs.extend(goes_on.then_some(job));
         drop(jobs);
@@ -365,7 +381,7 @@ impl Step<'_> {
 
     fn add_missing(&mut self, job: &mut Job, marker: Marker) -> Result<Marker, ReadError> {
         let (Self { shard, view, changes }, mut is_blocked) = (self, false);
-        let (has_space, mut marked) = (shard.gauges.pressure() == Pressure::Free, 0);
+        let (has_space, mut marked, mut bytes) = (shard.gauges.pressure() == Pressure::Free, 0, marker.bytes);
         let prefix = if let Scope::Group(bits) = job.scope { bits.to_be_bytes().to_vec() } else { Vec::new() };
         let from = job.from.clone().max([&prefix[..], &[0]].concat());
         let is_own = |key: &[u8]| key.starts_with(&prefix);
@@ -388,6 +404,9 @@ impl Step<'_> {
                     Vec::new()
                 }
             };
+            if matches!(job.scope, Scope::Values(_)) && store_key.first_bits() >= marker.counted_until {
+                bytes += entries.iter().map(|(key, value)| Entry::counted_bytes(key, value)).sum::<u64>();
+            }
             let keeps_later = matches!(job.scope, Scope::Values(_)) && !entries.is_empty() && keeps_leftovers(record);
             // The build has just removed what it does not need, and has verified the rest.
             if matches!(job.scope, Scope::Values(_)) && !marker.is_complete && !keeps_later {
@@ -420,6 +439,12 @@ impl Step<'_> {
             Some(next) => job.from = next,
             None => job.phase = Phase::Done,
         }
+        let reached =
+            job.from.first_chunk().filter(|_| job.phase != Phase::Done).copied().map_or(u64::MAX, u64::from_be_bytes);
+        let marker = match job.scope {
+            Scope::Values(_) => Marker { bytes, counted_until: marker.counted_until.max(reached), ..marker },
+            Scope::Group(_) | Scope::Bucket(_) | Scope::Cache(_) => marker,
+        };
         Ok(Marker { is_complete: marker.is_complete || job.phase == Phase::Done && !is_blocked, ..marker })
     }
 }

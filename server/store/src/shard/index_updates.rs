@@ -7,7 +7,7 @@ use dynamo::{
     ident::{GROUP_BITS, StoreKey, is_items_name},
     index::{
         Catalog, Definition,
-        upkeep::{EntryChange, Leftover, outlasts},
+        upkeep::{Changes, EntryChange, Leftover, outlasts},
     },
     layout::bucket_of,
     record::{self, Summary},
@@ -16,7 +16,7 @@ use dynamo::{
 use super::state::Shard;
 use crate::{
     index::{
-        entries::{Entry, Marker, RecordChange, Scope, is_sound, key_of_entry},
+        entries::{Entry, Marker, RecordChange, Scope, is_sound, key_of_entry, stored_bytes},
         gaps::Gaps,
         jobs::Job,
     },
@@ -47,6 +47,7 @@ pub(crate) fn update(
     leftovers: &mut Vec<Leftover>,
 ) -> Result<(), ReadError> {
     let (mut markers, exists) = (Vec::new(), shard.indexes.exists.load(Ordering::Relaxed));
+    let mut growths = Vec::new();
     for change in changes {
         if exists && change.removes_unreadable() {
             // Its entry can't be found without its sort key, and would still be counted.
@@ -70,7 +71,7 @@ pub(crate) fn update(
                 (None, _) => true,
                 (Some(marker), Scope::Values(definition)) => {
                     let index = Secondary { gaps: &shard.indexes.gaps, scope: &scope, definition, marker };
-                    index.update(edit, change, leftovers)?
+                    index.update(edit, change, leftovers, &mut growths)?
                 }
                 (Some(marker), _) => update_entry(edit, &shard.indexes.gaps, &scope, marker, change)?,
             };
@@ -82,6 +83,13 @@ pub(crate) fn update(
             if is_sampled && depends_on_size && (marker.is_some() || matches!(scope, Scope::Group(_))) {
                 shard.request(Job::review(scope));
             }
+        }
+    }
+    for (scope, growth) in growths {
+        // A damaged index has just lost its marker.
+        if let Some(marker) = marker(edit, &scope, &mut Vec::new())?.filter(|_| growth != 0) {
+            let bytes = marker.bytes.saturating_add_signed(growth);
+            edit.put(TREES, &scope.marker_key(), Marker { bytes, ..marker }.encode(&scope));
         }
     }
     Ok(())
@@ -134,9 +142,17 @@ impl Secondary<'_> {
         edit: &mut Edit<'_, Tables>,
         RecordChange { key, before, after }: &RecordChange,
         leftovers: &mut Vec<Leftover>,
+        growths: &mut Vec<(Scope, i64)>,
     ) -> Result<bool, ReadError> {
         let before = before.as_deref().filter(|record| record::verify(key, record).is_ok());
-        for (entry, change) in self.definition.changes(before, after.as_deref()) {
+        let Changes { entries, growth } = self.definition.changes(before, after.as_deref());
+        if key.first_bits() < self.marker.counted_until {
+            match growths.iter_mut().find(|(scope, _)| scope == self.scope) {
+                Some((_, sum)) => *sum += stored_bytes(growth),
+                None => growths.push((self.scope.clone(), stored_bytes(growth))),
+            }
+        }
+        for (entry, change) in entries {
             if change == EntryChange::Leave {
                 leftovers.push(Leftover { definition: Arc::clone(self.definition), entry });
             } else if !self.change(edit, key, &entry, change)? {

@@ -65,6 +65,7 @@ impl Writer {
             return Ok(());
         }
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        self.gauge(&usage);
         // One put may be the index's marker (its header entry), which does not count as growth.
         let puts = || changes.table(TREES).filter(|(_, value)| value.is_some());
         let grows = puts().count() > 1;

@@ -20,6 +20,7 @@ use dynamo::{
 use super::{Fixture, Scope, name, value, wait_until};
 use crate::{
     EntryWalk, IndexIncomplete,
+    index::entries::stored_bytes,
     tests::{BITS, view},
 };
 
@@ -71,9 +72,10 @@ impl Fixture {
 
     /// Compares the index with the records, once it is complete.
     fn check_entries(&self, limit: usize) {
-        let mut expected = Vec::new();
+        let (mut expected, mut bytes_in_all) = (Vec::new(), 0);
         for stored in self.scan(Some("orders"), (0, 0)) {
             let bytes = record::encode(&Address::new(stored.bucket, stored.key), &stored.object);
+            bytes_in_all += bytes.len() as i64 + stored_bytes(tags().changes(None, Some(&bytes)).growth);
             let live = tags().entries_of_record(&bytes).into_iter().filter(|(_, at)| !(1..=self.now()).contains(at));
             expected.extend(live.map(|(entry, _)| Bytes::from(entry)));
         }
@@ -81,6 +83,7 @@ impl Fixture {
         assert!(expected.len() > limit);
         wait_until("the index is complete", || self.page_through(limit, false).is_ok());
         assert!(self.page_through(limit, false) == Ok(expected.clone()));
+        assert_eq!(self.store.bucket_bytes("orders"), Some(bytes_in_all.unsigned_abs()));
         expected.reverse();
         assert!(self.page_through(limit, true) == Ok(expected));
     }

@@ -129,7 +129,7 @@ impl World {
             let before = before.unwrap_or_else(|| state.verified_record(key).ok().flatten().cloned());
             let is_maintained = |it: &&mut StoredIndex| it.is_complete || !bug::is_on(Bug::IndexMissBehindBuild);
             for index in state.indexes.indexes.iter_mut().filter(is_maintained) {
-                for (entry, change) in index.definition.changes(before.as_deref(), after.as_deref()) {
+                for (entry, change) in index.definition.changes(before.as_deref(), after.as_deref()).entries {
                     match (change, &mut state.process) {
                         (EntryChange::Leave, Some(process)) => {
                             process
