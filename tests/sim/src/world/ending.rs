@@ -52,17 +52,8 @@ impl Simulation {
         }
         self.judge_strong_keys();
         self.finish_autopilot();
-        if self.plan.changes_ring() && !self.wait_until_stable() {
+        if !self.wait_until_level() {
             return;
-        }
-        let until_us = self.now_us + LEVEL_MS * 1_000;
-        let accepts_from_us = self.now_us + REBUILD_MS * 1_000;
-        // A node that is still frozen may be in the middle of a write.
-        let thaws_us = self.nodes.iter().filter(|it| !it.is_out).map(|it| it.paused_until_us).max().unwrap_or(0);
-        self.run_for((thaws_us.saturating_sub(self.now_us) / 1_000 + 1_000).max(4_000));
-        while !self.is_level() && self.now_us < until_us && self.oracle.violation().is_none() {
-            self.accept_losses(accepts_from_us);
-            self.run_for(1_000);
         }
         self.judge_end();
         if self.plan.is_strong {
@@ -106,6 +97,29 @@ impl Simulation {
                 self.wait_until_stable();
             }
             self.run_for(1_000);
+        }
+    }
+
+    /// Waits for a stable ring and equal replicas, for a limited time. `false` as for [`Self::wait_until_stable`].
+    fn wait_until_level(&mut self) -> bool {
+        loop {
+            if self.plan.changes_ring() && !self.wait_until_stable() {
+                return false;
+            }
+            let (epoch, until_us) = (self.newest().epoch, self.now_us + LEVEL_MS * 1_000);
+            let accepts_from_us = self.now_us + REBUILD_MS * 1_000;
+            // A node that is still frozen may be in the middle of a write.
+            let thaws_us = self.nodes.iter().filter(|it| !it.is_out).map(|it| it.paused_until_us).max().unwrap_or(0);
+            self.run_for((thaws_us.saturating_sub(self.now_us) / 1_000 + 1_000).max(4_000));
+            while !self.is_level() && self.now_us < until_us && self.oracle.violation().is_none() {
+                self.accept_losses(accepts_from_us);
+                self.run_for(1_000);
+            }
+            // The acceptors may have just completed a change whose proposer had failed, and its new owners have nothing yet.
+            let has_changed = self.newest().epoch != epoch && !self.is_stable();
+            if !self.plan.changes_ring() || !has_changed || self.violation().is_some() {
+                return true;
+            }
         }
     }
 
