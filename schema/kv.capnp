@@ -204,7 +204,56 @@ struct Operation @0xe47b0c96a5d1f382 {
     touch @5 :Touch;
     boundedIncrement @6 :BoundedIncrement;
     idempotent @7 :Idempotent;
+    commit @8 :Commit;
+    step @9 :Step;
   }
+}
+
+struct Commit @0xf6c2b81d47e9a035 {
+  # A transaction on up to 100 distinct keys and 4 MiB in strong buckets, since cluster version 5. It is answered by
+  # `stored`, or by a `conflict` whose `got` is the index of the part with the false condition. Any node coordinates it;
+  # the best one is the first owner of the key `record` in the bucket "~transactions".
+  record @0 :Data;
+  # 16 bytes, the same in all retries: the XXH3-128 of an idempotency key, big-endian, or else random with an even
+  # first byte.
+  hasIdempotencyKey @1 :Bool;
+  parts @2 :List(Part);
+  opClient @3 :UInt64;
+  opSequence @4 :UInt64;
+  # A lane and a stamp, as in `Put`.
+  consistency @5 :Common.Consistency;
+}
+
+struct Part @0xa95d3e70c8f1b246 {
+  bucket @0 :Text;
+  key @1 :Data;
+  context @2 :Data;
+  # From a read of the key: the value must not have changed or expired since. Empty for no such condition.
+  expiresBy @3 :UInt64;
+  # As in `Put`.
+  ifAbsent @4 :Bool;
+  # The key must have no value.
+  ttlMs @5 :UInt64;
+  # As in `Put` and `Increment`.
+  union {
+    check @6 :Void;
+    put @7 :Data;
+    delete @8 :Void;
+    increment @9 :Int64;
+  }
+  minimum @10 :Int64 = -9223372036854775808;
+  maximum @11 :Int64 = 9223372036854775807;
+  # The inclusive bounds of an increment's sum, which are its only condition.
+}
+
+struct Step @0xc83f5a1e9d27b604 {
+  # Only between nodes: a step of a transaction, in the encoding of dynamo/src/operation/step.rs.
+  bucket @0 :Data;
+  key @1 :Data;
+  step @2 :Data;
+  opClient @3 :UInt64;
+  opSequence @4 :UInt64;
+  consistency @5 :Common.Consistency;
 }
 
 struct Idempotent @0xd3a85c1e96f7b420 {

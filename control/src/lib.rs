@@ -1,5 +1,5 @@
 //! The control plane: the procedures that change the ring, upgrade the cluster, purge tombstones and expired values,
-//! and replicate between regions.
+//! replicate between regions, and coordinate transactions.
 //!
 //! They are `async` functions over a [`Host`], which supplies time, randomness, storage and the network. Given a
 //! deterministic host, they are deterministic. The rules that they apply are in [`dynamo`].
@@ -19,6 +19,7 @@ pub mod state;
 mod survey;
 mod sync;
 pub mod tables;
+pub mod transactions;
 pub mod upgrade;
 
 pub use host::{Cache, Event, Host, Peers, Replica, Tuning};

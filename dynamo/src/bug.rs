@@ -253,6 +253,58 @@ pub enum Bug {
     IndexReadWithoutOwner,
     /// A confirmation holds in all later epochs, even for a partition that the node has gained since.
     IndexConfirmedForever,
+    /// The value of an intent yields no entries.
+    IndexSkipsIntent,
+    /// A late commit request begins its transaction again after the record is gone.
+    TxnRecordUnstamped,
+    /// A retry whose record is gone reports that nothing was written.
+    TxnMissingRecordMeansFailed,
+    /// A false condition only aborts the attempt, so that a delayed request can still commit.
+    TxnFailureNotStored,
+    /// A decision applies to whichever attempt is pending.
+    TxnDecideIgnoresAttempt,
+    /// An aborted attempt can still commit.
+    TxnCommitUnconditional,
+    /// A committed attempt can still be aborted.
+    TxnAbortUnconditional,
+    /// An attempt commits although one of its keys could not be prepared.
+    TxnCommitsBeforeAllPrepared,
+    /// A record is finished although an intent could not be resolved.
+    TxnRecordExpiresEarly,
+    /// A key that is only checked gets no intent.
+    TxnCheckLeavesNoIntent,
+    /// The intent of a duplicated prepare is applied again.
+    TxnResolveIgnoresToken,
+    /// An overdue intent is dropped without reading its record.
+    TxnIntentDroppedByTimeout,
+    /// A resolve step removes the first intent, whichever attempt it belongs to.
+    TxnResolvesAnyIntent,
+    /// A key without a value is reaped together with its intents.
+    TxnReapIgnoresIntent,
+    /// A read returns the value of a key that has intents.
+    TxnReadIgnoresIntent,
+    /// A plain write is applied to a key that has intents.
+    TxnWriteIgnoresIntent,
+    /// A transaction's context matches a value that has expired since it was read.
+    TxnContextMatchesExpired,
+    /// An increment's bounds are checked against the value alone.
+    TxnBoundIgnoresPending,
+    /// An increment is admitted although it could break the bound of another.
+    TxnBreaksOthersBound,
+    /// An increment fails although it would hold if others aborted.
+    TxnSoldOutWhilePending,
+    /// An increment shares a key whose value has expired.
+    TxnSharesExpiredValue,
+    /// A backup's read returns the current value instead of the saved one.
+    TxnBackupIgnoresSaved,
+    /// A transaction is not excluded from a backup for which one of its keys has saved a value.
+    TxnBackupNotInherited,
+    /// A backup reads before the coordinators' lists of backups have expired.
+    TxnBackupSkipsLease,
+    /// An increment that a backup includes is not added to the value that was saved for it.
+    TxnSavedMissesIncrement,
+    /// A deleted key is reaped together with its saved values.
+    TxnReapIgnoresSaved,
 }
 
 /// Whether this failpoint is switched on.

@@ -190,7 +190,7 @@ macro_rules! pointers {
 pub(crate) use {converted, write_all};
 pub use {structure, variants};
 
-integers!(u8, u16, u32, u64, u128);
+integers!(u8, u16, u32, u64, u128, i64);
 pointers!(Box, Arc);
 converted!(() as [u8; 0], |()| [], |[]| Some(()));
 converted!(bool as u8, |flag| (*flag).into(), |byte| (byte <= 1).then_some(byte == 1));

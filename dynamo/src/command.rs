@@ -96,6 +96,7 @@ impl Attempt {
             Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } => false,
             Action::Put { op_id, .. } | Action::Delete { op_id, .. } | Action::Update { op_id, .. } => !op_id.is_none(),
             Action::Touch { .. } => true,
+            Action::Commit { .. } | Action::Step { .. } => false,
         }
     }
 
@@ -191,6 +192,7 @@ fn retry_must_wait(operation: &Operation, layout: &Layout) -> bool {
         // It stores no write fence, so only time keeps its earlier attempts from extending a later value.
         Action::Touch { .. } => true,
         Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } => false,
+        Action::Commit { .. } | Action::Step { .. } => false,
     }
 }
 

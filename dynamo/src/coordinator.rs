@@ -28,7 +28,7 @@ use crate::{
     custody::Custody,
     ident::StoreKey,
     layout::NodeIndex,
-    operation::{Failure, Outcome, Receipt, Reply},
+    operation::{Action, Failure, Outcome, Receipt, Reply},
     quorum::ReplicaSet,
     region_role::RegionRole,
     ring::Ring,
@@ -55,13 +55,16 @@ mod stage;
 mod start;
 mod state;
 mod strong;
+mod transactions;
 mod view_cache;
 mod writes;
 
 pub use call::CallId;
 pub use config::CoordinatorConfig;
 pub use counters::Counters;
-pub use effects::{Effect, ForwardFailed, Heartbeat, Input, LocalWrite, PeerCallResult, RegionWork, RequestId};
+pub use effects::{
+    Effect, ForwardFailed, Heartbeat, Input, LocalWrite, PeerCallResult, RegionWork, RequestId, TransactionWork,
+};
 pub use missed_writes::HEARTBEAT_MS;
 pub use reads::{
     listed::ItemDescriber,
@@ -302,18 +305,20 @@ impl Coordinator {
             return self.shared.effects.push(Effect::Regions(work));
         }
         let (id, waiting) = (request.id, self.waiting());
-        let entry = self.operations.vacant_entry();
-        let slot = entry.key();
-        match start::begin(request, slot, waiting, &mut self.shared) {
-            Ok(pending) => {
-                entry.insert(pending);
+        let begun = if let Action::Commit { transaction, .. } = &request.operation.action {
+            start::check(&request, waiting, &mut self.shared)
+                .and_then(|()| transactions::commit(&request, transaction, &mut self.shared))
+        } else {
+            let slot = self.operations.vacant_key();
+            start::begin(request, slot, waiting, &mut self.shared).map(|pending| {
+                self.operations.insert(pending);
                 self.begin_stage(slot);
-            }
-            Err(failure) => {
-                let receipt = Receipt { epoch: self.shared.config.ring.epoch(), ..Receipt::default() };
-                let reply = Reply { outcome: Outcome::Failed(failure), receipt };
-                self.shared.effects.push(Effect::Reply { request: id, reply });
-            }
+            })
+        };
+        if let Err(failure) = begun {
+            let receipt = Receipt { epoch: self.shared.config.ring.epoch(), ..Receipt::default() };
+            let reply = Reply { outcome: Outcome::Failed(failure), receipt };
+            self.shared.effects.push(Effect::Reply { request: id, reply });
         }
     }
 

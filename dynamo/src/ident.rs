@@ -25,6 +25,10 @@ pub const BUCKET_BYTES_MAX: usize = 64;
 /// The bucket used when an application names none.
 pub const BUCKET_DEFAULT: &str = "default";
 
+/// The strong bucket that holds the records of [transactions](crate::transaction). No request can name it, because this
+/// is not a valid bucket name.
+pub const RECORDS_BUCKET: &str = "~transactions";
+
 /// The suffix of the stored bucket name of group items. It is invalid in bucket names, so nodes that predate groups
 /// refuse such a name.
 const ITEMS_MARK: char = '+';
@@ -169,6 +173,15 @@ impl OpId {
         self.client == LOCK_MARK
     }
 
+    /// What a version stores as its ID if this attempt of a transaction has written it.
+    pub fn of_transaction(attempt: u64) -> Self {
+        Self { client: TRANSACTION_MARK, sequence: attempt }
+    }
+
+    pub fn is_of_transaction(&self) -> bool {
+        self.client == TRANSACTION_MARK
+    }
+
     /// Whether the client is a lane and the sequence a stamp.
     pub fn is_stamped(&self) -> bool {
         self.client & LANE_MARK == LANE_MARK && self.sequence >= STAMP_MIN
@@ -177,6 +190,9 @@ impl OpId {
 
 /// The client of [`OpId::of_lock`].
 const LOCK_MARK: u64 = u64::from_be_bytes(*b"the lock");
+
+/// The client of [`OpId::of_transaction`].
+const TRANSACTION_MARK: u64 = u64::from_be_bytes(*b"transact");
 
 /// The lowest stamp, a clock in 2004. No counter gets that far.
 pub const STAMP_MIN: u64 = 1 << 56;
@@ -230,7 +246,9 @@ pub(crate) fn without_mark(name: &[u8]) -> &[u8] {
 /// Checks that a record may be stored under these names.
 pub fn check_names(bucket: &[u8], key: &[u8]) -> Result<(), NameError> {
     let item = split_item(bucket, key);
-    if !is_bucket_name(if item.is_some() { without_mark(bucket) } else { bucket }) {
+    if !is_bucket_name(if item.is_some() { without_mark(bucket) } else { bucket })
+        && bucket != RECORDS_BUCKET.as_bytes()
+    {
         return Err(NameError::Bucket);
     }
     match item {

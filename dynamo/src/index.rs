@@ -182,6 +182,7 @@ impl Catalog {
 
     /// Refuses a write whose value an index could not hold, and that would make its queries fail.
     pub fn check_write(&self, Operation { address, action, .. }: &Operation) -> Result<(), Failure> {
+        action.parts().iter().try_for_each(|part| self.check_write(&part.as_operation()))?;
         let indexes = self.of_bucket(address.bucket_name()).iter();
         for index in indexes.filter(|index| !index.is_grouped || address.is_item()) {
             let checked = match action {
@@ -191,6 +192,7 @@ impl Catalog {
                     Some(_) | None => Ok(()),
                 },
                 Action::Get { .. } | Action::Delete { .. } | Action::Increment { .. } | Action::Touch { .. } => Ok(()),
+                Action::Commit { .. } | Action::Step { .. } => Ok(()),
             };
             checked.map_err(|cause| {
                 let message = format!("index {} can't hold the value: {cause}; nothing was stored", index.name);

@@ -18,7 +18,7 @@ pub(crate) mod zones;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::ident::{Id, NodeId, StoreKey, without_mark};
+use crate::ident::{Id, NodeId, RECORDS_BUCKET, StoreKey, without_mark};
 use spans::Spans;
 
 /// The maximum number of nodes in a layout. A slot is a `u16`, and the last value marks an empty slot.
@@ -256,12 +256,16 @@ impl Layout {
 
     /// The properties of a bucket, which also apply to the items of its groups.
     pub fn bucket(&self, name: &str) -> BucketProperties {
+        if name == RECORDS_BUCKET {
+            return BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+        }
         self.buckets.get(bucket_of_str(name)).cloned().unwrap_or_default()
     }
 
     /// Whether majorities decide on one value for each key of a bucket.
     pub fn is_strong(&self, name: &str) -> bool {
         self.buckets.get(bucket_of_str(name)).is_some_and(|bucket| bucket.conflict_rule == ConflictRule::Strong)
+            || name == RECORDS_BUCKET
     }
 
     #[doc(hidden)]

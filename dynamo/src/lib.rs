@@ -32,6 +32,7 @@
 //! | Agreement on each ring change, by Paxos | [`proposer`], [`acceptor`] |
 //! | Routine ring changes without an operator | [`autopilot`] |
 //! | Strong (linearizable) keys, by CASPaxos | [`version::register`] |
+//! | Transactions on strong keys | [`transaction`] |
 //! | Counters, sets and maps (CRDTs) | [`crdt`] |
 //! | Ordered groups of keys, range reads and parallel scans | [`group`], [`range_read`], [`segment`] |
 //! | Secondary indexes | [`index`] |
@@ -115,6 +116,7 @@ pub mod settings;
 pub mod staging;
 pub mod tick;
 pub mod token;
+pub mod transaction;
 pub mod upgrade;
 pub mod version;
 pub mod watch;

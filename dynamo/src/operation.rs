@@ -4,6 +4,8 @@
 
 mod action;
 mod consistency;
+mod step;
+mod transaction;
 
 use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
 
@@ -15,6 +17,8 @@ use crate::{
 };
 pub use action::{Action, Increment, SUM_BYTES_MAX, Waiter};
 pub use consistency::{Consistency, ReadQuorum, WriteQuorum};
+pub use step::{Answer, RecordStep, Step};
+pub use transaction::{Part, PartWrite, Precondition, Transaction};
 
 /// The record that an operation reads or writes.
 #[derive(Clone, Debug, PartialEq, Eq)]

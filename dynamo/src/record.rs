@@ -14,6 +14,7 @@
 //! context     for each entry: actor u64 | seq u64
 //! spent       for each overwritten operation: clock u64 | fingerprint u64; in a register, operation ids
 //!             (from 255 of those, their count is 255, and the real count precedes them as a u32)
+//! pending     only with its flag, in a register: length u32 | intents and saved values ([`crate::version::pending`])
 //! guard       only with its flag: fence u64 | released u64 | overflow u64 | pins u16
 //!             | pins u32, only if the lower 15 bits of the u16 are all set: from 32,767 pins
 //!             | for each pin: hash u64 | clock u64 | is fenced + 2 × is spent u8
@@ -38,8 +39,8 @@ mod encode;
 mod packed;
 
 pub use decode::{
-    bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, is_tombstone, names, newest_clock,
-    origin, outline, summary, summary_of_verified, values, verify, versions,
+    bucket, claimed_key, dead_since, decode, due_since, has_intents, has_overflowed, has_saved, is_settled,
+    is_tombstone, names, newest_clock, origin, outline, summary, summary_of_verified, values, verify, versions,
 };
 pub(crate) use decode::{dead_or_pinned_since, decode_verified, read, read_versions};
 pub use encode::encode;
@@ -52,6 +53,8 @@ const FLAGS: u8 = 0;
 const FLAGS_REGISTER: u8 = 1;
 /// A record with a guard, which exists since cluster version 4.
 const FLAGS_GUARD: u8 = 2;
+/// A register with intents or saved values, which exist since cluster version 5.
+const FLAGS_PENDING: u8 = FLAGS_REGISTER | 4;
 const GUARD_HEAD_BYTES: usize = 26;
 const PIN_BYTES: usize = 17;
 /// A flag in the number of pins.
@@ -96,6 +99,8 @@ pub struct Summary<'r> {
     /// The clock at which the last of them expires; 0 if one never expires, or if there are none.
     pub expires: u64,
     pub digest: u128,
+    /// Whether a transaction may have replaced the value. Only a strong read can tell what the key then has.
+    pub has_intents: bool,
     /// Whether it is one ordinary value: without a sibling, a guard or a register, and not a counter, set or map. If two
     /// owners have such a value, so has their merge, whichever versions they are.
     pub is_plain: bool,
@@ -103,8 +108,10 @@ pub struct Summary<'r> {
 
 impl Summary<'_> {
     /// How many versions have a value, including duplicates and expired ones; 0 if all have expired at the clock `now`.
+    /// A key with intents may have a value, and counts as having one.
     pub fn live_at(&self, now: u64) -> u32 {
-        if self.expires != 0 && self.expires <= now { 0 } else { self.live }
+        let has_expired = self.expires != 0 && self.expires <= now;
+        if has_expired { 0 } else { self.live }.max(self.has_intents.into())
     }
 }
 
@@ -157,7 +164,7 @@ pub fn digest(record: &[u8]) -> u128 {
 
 /// Whether a valid record is that of a strong key.
 pub fn is_register(record: &[u8]) -> bool {
-    record[1] == FLAGS_REGISTER
+    matches!(record[1], FLAGS_REGISTER | FLAGS_PENDING)
 }
 
 /// Whether a valid record is a register whose value its replica has accepted.
@@ -176,7 +183,7 @@ pub fn without_guard(store_key: &StoreKey, record: Bytes) -> Bytes {
 
 /// The checksum that a record of this key must have; `bytes` must be at least as long as the header.
 fn checksum(store_key: &StoreKey, bytes: &[u8]) -> u128 {
-    xxhash_rust::xxh3::xxh3_128_with_seed(&bytes[COUNTS_AT..], store_key.seed() ^ u64::from(bytes[1] & FLAGS_GUARD))
+    xxhash_rust::xxh3::xxh3_128_with_seed(&bytes[COUNTS_AT..], store_key.seed() ^ u64::from(bytes[1] & !FLAGS_REGISTER))
 }
 
 /// The checksum of an acceptor's part.

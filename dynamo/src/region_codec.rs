@@ -1,22 +1,18 @@
 //! The encoding of the operations, replies and Merkle tree sums that regions send each other. Within a ring, they are
 //! Cap'n Proto messages instead.
 
-use bytes::Bytes;
-
 use crate::{
     codec::{converted, structure, variants},
     ident::OpId,
     layout::Level,
     operation::{
-        Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling,
-        StaleStamp,
+        Action, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling, StaleStamp,
     },
     peer::{TreePath, TreeSum},
     reserved::WireAction,
     version::{Actor, Dot},
 };
 
-converted!(Address as (Bytes, Bytes), |it| (it.bucket.clone(), it.key.clone()), |it| Some(Self::new(it.0, it.1)));
 converted!(TreePath as (u64, u8), |it| (it.prefix, it.bits), |(prefix, bits)| {
     Some(Self { prefix, bits }).filter(Self::is_sound)
 });
@@ -26,6 +22,8 @@ variants!(WireAction {
     0 Get { without_values },
     1 Put { value, hash, basis, op_id, seen_clock, ttl_ms },
     2 Delete { basis, op_id, seen_clock },
+    3 Commit { transaction, op_id },
+    4 Step { step, op_id },
 });
 converted!(Action as WireAction, |action| action.clone().into(), |action| Some(action.into()));
 variants!(Outcome {

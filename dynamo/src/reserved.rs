@@ -1,13 +1,15 @@
 //! The values that the wire formats reserve for actions and consistency levels without a field of their own.
 //!
-//! Between regions, an action other than a get, put or delete is a put with a reserved context. That begins with a zero
+//! Between regions, the other actions of release 0.4.0 than a get, put or delete are a put with a reserved context. That begins with a zero
 //! byte, which no real context token does. Levels such as `atomic` are reserved values of `r` and `w`.
+
+use alloc::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
 use crate::{
     ident::{OpId, idempotency::IdempotencyKey},
-    operation::{Action, Basis, ErrorCode, Failure, Increment, ReadQuorum, Waiter, WriteQuorum},
+    operation::{Action, Basis, ErrorCode, Failure, Increment, ReadQuorum, Step, Transaction, Waiter, WriteQuorum},
     token,
 };
 
@@ -29,6 +31,8 @@ pub enum WireAction {
     Get { without_values: bool },
     Put { value: Bytes, hash: Option<u128>, basis: Basis, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
     Delete { basis: Basis, op_id: OpId, seen_clock: u64 },
+    Commit { transaction: Arc<Transaction>, op_id: OpId },
+    Step { step: Arc<Step>, op_id: OpId },
 }
 
 /// Refuses a caller's context that would select another operation. No read returns one.
@@ -103,6 +107,8 @@ impl From<WireAction> for Action {
         let (value, hash, basis, op_id, seen_clock, ttl_ms) = match action {
             WireAction::Get { without_values } => return Self::Get { without_values },
             WireAction::Delete { basis, op_id, seen_clock } => return Self::Delete { basis, op_id, seen_clock },
+            WireAction::Commit { transaction, op_id } => return Self::Commit { transaction, op_id },
+            WireAction::Step { step, op_id } => return Self::Step { step, op_id },
             WireAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms } => {
                 (value, hash, basis, op_id, seen_clock, ttl_ms)
             }
@@ -138,6 +144,8 @@ impl From<Action> for WireAction {
         match action {
             Action::Get { without_values } => Self::Get { without_values },
             Action::Delete { basis, op_id, seen_clock } => Self::Delete { basis, op_id, seen_clock },
+            Action::Commit { transaction, op_id } => Self::Commit { transaction, op_id },
+            Action::Step { step, op_id } => Self::Step { step, op_id },
             Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms } => {
                 Self::Put { value, hash, basis, op_id, seen_clock, ttl_ms }
             }

@@ -35,6 +35,8 @@ pub enum Feature {
     Sketches,
     /// Secondary indexes: older nodes would not maintain them.
     Indexes,
+    /// Transactions: older nodes can't read a register with intents.
+    Transactions,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -95,9 +97,12 @@ impl Feature {
     /// The version that brings it.
     pub fn since(self) -> ClusterVersion {
         match self {
-            Self::Deadlines | Self::IdempotencyKeys | Self::SharedFirstOwners | Self::Sketches | Self::Indexes => {
-                ClusterVersion::CONDITIONS
-            }
+            Self::Deadlines
+            | Self::IdempotencyKeys
+            | Self::SharedFirstOwners
+            | Self::Sketches
+            | Self::Indexes
+            | Self::Transactions => ClusterVersion::CONDITIONS,
         }
     }
 }
@@ -164,6 +169,7 @@ impl fmt::Display for Feature {
             Self::SharedFirstOwners => "shared first owners",
             Self::Sketches => "sketches",
             Self::Indexes => "secondary indexes",
+            Self::Transactions => "transactions",
             Self::Deadlines => "absolute deadlines",
             Self::IdempotencyKeys => "idempotency keys",
         })

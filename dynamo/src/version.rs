@@ -10,7 +10,7 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use crate::{
     bug::{self, Bug},
@@ -23,6 +23,7 @@ pub mod context;
 pub(crate) mod demotion;
 pub mod guard;
 pub mod merge;
+pub mod pending;
 pub mod prune;
 pub mod put;
 pub mod register;
@@ -189,6 +190,10 @@ impl Version {
 }
 
 impl Content {
+    pub fn of(bytes: Bytes) -> Self {
+        Self::Value { hash: xxh3_128(&bytes), bytes }
+    }
+
     /// The value; `None` for a tombstone.
     pub fn bytes(&self) -> Option<&Bytes> {
         match self {

@@ -29,6 +29,7 @@ mod reply;
 mod ring;
 mod status;
 mod trace;
+mod transaction;
 mod tree;
 mod upgrade;
 

@@ -155,7 +155,7 @@ impl<H: Host> Replicator<H> {
     async fn forward_strong(self: &Rc<Self>, operations: &[Operation], deadline: Tick) -> Vec<operation::Reply> {
         let mut budget = Budget::default();
         let batches = operations.chunk_by(|_, next| {
-            budget.take(size_of::<Operation>() + next.address.key.len() + next.action.payload().len()) || {
+            budget.take(size_of::<Operation>() + next.address.key.len() + next.action.payload_bytes()) || {
                 budget = Budget::default();
                 false
             }

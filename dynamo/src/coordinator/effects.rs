@@ -1,6 +1,6 @@
 //! What a coordinator and its driver exchange: the inputs of a step, and the effects that the driver then executes.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
@@ -8,11 +8,12 @@ use super::call::CallId;
 use crate::{
     command::Command,
     hint::HintOperation,
-    ident::StoreKey,
+    ident::{OpId, StoreKey},
     layout::{NodeIndex, View},
-    operation::{Address, Operation, Reply},
+    operation::{Address, Operation, Reply, Transaction},
     replica::{Minted, ReplicaReply, ReplicaRequest, WriteOperation},
     tick::Tick,
+    transaction::{AttemptId, RecordKey},
 };
 
 /// Chosen by the driver for a client operation and returned with its reply. The coordinator does not interpret it.
@@ -122,6 +123,25 @@ pub enum Effect {
     Reply { request: RequestId, reply: Reply },
     /// Pass to the replicator. Work with a request takes the place of that request's [`Effect::Reply`].
     Regions(RegionWork),
+    /// Pass to `control::transactions`. Work with a request takes the place of that request's [`Effect::Reply`].
+    Transactions(TransactionWork),
+}
+
+/// Work that takes several steps of a transaction. The driver sends the replies that result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransactionWork {
+    Commit {
+        request: RequestId,
+        transaction: Arc<Transaction>,
+        record: RecordKey,
+        op_id: OpId,
+        is_each_quorum: bool,
+        deadline: Tick,
+    },
+    /// A get of a key with intents.
+    Read { request: RequestId, address: Address, without_values: bool, deadline: Tick },
+    /// Abort an attempt unless it is decided, and resolve its intent on a key.
+    Push { address: Address, attempt: AttemptId },
 }
 
 /// Work for the node's region replicator. The driver sends the replies that result.

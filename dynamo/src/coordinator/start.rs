@@ -27,6 +27,7 @@ use super::{
         paxos_round::PaxosRound,
         proposal::{Change, Expected, Mutation},
     },
+    transactions,
     writes::{
         catch_up::CatchUpStage,
         put::{MintedWrite, WriteStage},
@@ -86,18 +87,7 @@ pub(super) fn begin(
     if lacks_witness && operation.consistency.w == WriteQuorum::Count(1) {
         operation.consistency.w = WriteQuorum::Count(witness::COPIES);
     }
-    let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
-    let consistency = match operation.action {
-        // A touch needs a majority at every level. With fewer, the other owners could strip or reap what it has extended.
-        Action::Touch { .. } => ResolvedConsistency::resolve(&Consistency::ATOMIC, &bucket, layout.replicas)?,
-        Action::Update { .. } if bucket.conflict_rule != ConflictRule::Siblings => return Err(merges_nothing()),
-        Action::Get { .. }
-        | Action::Put { .. }
-        | Action::PutIfAbsent { .. }
-        | Action::Delete { .. }
-        | Action::Increment { .. }
-        | Action::Update { .. } => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
-    };
+    let (layout, consistency) = (shared.layout(), resolve(&operation, shared)?);
     if consistency.is_strong && hops > 0 && (1..hlc::clock_of(now_wall_ms)).contains(&attempt.limit) {
         return Err(failure::expired());
     }
@@ -142,8 +132,25 @@ pub(super) fn begin(
     Ok(PendingOperation { state, stage })
 }
 
+pub(super) fn resolve(operation: &Operation, shared: &Shared) -> Result<ResolvedConsistency, Failure> {
+    let (replicas, bucket) = (shared.layout().replicas, bucket_properties(&operation.address, shared));
+    match operation.action {
+        // A touch needs a majority at every level. With fewer, the other owners could strip or reap what it has extended.
+        Action::Touch { .. } => ResolvedConsistency::resolve(&Consistency::ATOMIC, &bucket, replicas),
+        Action::Update { .. } if bucket.conflict_rule != ConflictRule::Siblings => Err(merges_nothing()),
+        Action::Get { .. }
+        | Action::Put { .. }
+        | Action::PutIfAbsent { .. }
+        | Action::Delete { .. }
+        | Action::Increment { .. }
+        | Action::Update { .. }
+        | Action::Commit { .. }
+        | Action::Step { .. } => ResolvedConsistency::resolve(&operation.consistency, &bucket, replicas),
+    }
+}
+
 /// Refuses a request that can't be answered in time, or whose names are invalid.
-fn check(request: &Request, waiting: usize, shared: &mut Shared) -> Result<(), Failure> {
+pub(super) fn check(request: &Request, waiting: usize, shared: &mut Shared) -> Result<(), Failure> {
     if request.deadline <= shared.now {
         return Err(failure::expired());
     }
@@ -287,6 +294,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             catch_up_and_write(Write { expires: expiry(state.now_wall_ms, ttl_ms), ..write }, state, shared)
         }
         Action::PutIfAbsent { .. } | Action::Increment { .. } => Err(needs_strong_bucket()),
+        Action::Commit { .. } | Action::Step { .. } => Err(transactions::not_strong()),
         Action::Touch { op_id, ttl_ms, .. } => {
             let (expires, rule) = (expiry(state.now_wall_ms, ttl_ms), state.consistency.rule);
             ReadStage::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Read)
@@ -385,6 +393,8 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
             (Mutation::Add(increment), op_id, seen_clock, ttl_ms)
         }
         Action::Touch { op_id, seen_clock, ttl_ms } => (Mutation::Touch, op_id, seen_clock, ttl_ms),
+        Action::Step { ref step, op_id } => (transactions::mutation(step, state, shared)?, op_id, 0, 0),
+        Action::Commit { .. } => unreachable!("a commit becomes work for the driver"),
         Action::Update { .. } => return Err(merges_nothing()),
         Action::Delete { basis: Basis::Beside, .. } => return Err(deletes_nothing()),
         Action::Delete { ref basis, op_id, seen_clock } => match token::expiry_of(token::of(basis)) {
@@ -407,7 +417,7 @@ fn check_increment(op_id: OpId) -> Result<(), Failure> {
     Ok(())
 }
 
-fn expected(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Expected, Failure> {
+pub(super) fn expected(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Expected, Failure> {
     // The schema also allows this context on a delete.
     if token::of(basis) == token::ABSENT {
         return Ok(Expected::NoValue(None));
@@ -498,7 +508,7 @@ pub(super) fn resume(
 
 pub(super) fn bucket_properties(address: &Address, shared: &Shared) -> BucketProperties {
     let layout = shared.layout();
-    if layout.buckets.is_empty() {
+    if layout.buckets.is_empty() && !address.is_reserved() {
         return BucketProperties::default();
     }
     core::str::from_utf8(&address.bucket).map(|name| layout.bucket(name)).unwrap_or_default()
@@ -536,7 +546,7 @@ fn open_token(sealed: &[u8], store_key: &StoreKey, shared: &Shared) -> Result<Re
 }
 
 /// The clock at which a value with this time to live expires; 0 for never.
-fn expiry(now_wall_ms: u64, ttl_ms: u64) -> u64 {
+pub(super) fn expiry(now_wall_ms: u64, ttl_ms: u64) -> u64 {
     match ttl_ms {
         0 => 0,
         clock @ TTL_IS_CLOCK_FROM.. => clock,

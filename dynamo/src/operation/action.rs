@@ -1,11 +1,12 @@
 //! The actions that a client operation can perform on its key, such as get, put, delete and increment, and their
 //! arguments.
 
-use alloc::string::String;
+use alloc::{string::String, sync::Arc};
+use core::slice;
 
 use bytes::Bytes;
 
-use super::{Basis, ErrorCode, Failure};
+use super::{Basis, ErrorCode, Failure, Part, Step, Transaction};
 use crate::ident::{OpId, idempotency::IdempotencyKey};
 
 /// The maximum length of an increment's result as text. An increment is answered like a read, but is not safe to
@@ -39,6 +40,10 @@ pub enum Action {
     },
     /// Extend the expiry of the key's values. It is answered like a read without values.
     Touch { op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    /// Commit a transaction. The operation's address is that of its record. It is answered like a write.
+    Commit { transaction: Arc<Transaction>, op_id: OpId },
+    /// Between nodes: one step of a transaction.
+    Step { step: Arc<Step>, op_id: OpId },
 }
 
 /// A client that waits for a lock.
@@ -86,6 +91,8 @@ impl Action {
         match self {
             Self::Get { .. } | Self::Put { .. } | Self::Delete { .. } => false,
             Self::PutIfAbsent { .. } | Self::Increment { .. } | Self::Update { .. } | Self::Touch { .. } => true,
+            // The record of a transaction makes its conflict final.
+            Self::Commit { .. } | Self::Step { .. } => false,
         }
     }
 
@@ -95,7 +102,35 @@ impl Action {
         match self {
             Self::Put { value, .. } | Self::PutIfAbsent { value, .. } | Self::Update { changes: value, .. } => value,
             Self::Get { .. } | Self::Delete { .. } | Self::Increment { .. } | Self::Touch { .. } => &[],
+            Self::Commit { .. } | Self::Step { .. } => &[],
         }
+    }
+
+    /// The size of its [payload](Self::payload), or of its transaction or step.
+    #[inline]
+    pub fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Commit { transaction, .. } => transaction.bytes(),
+            Self::Step { step, .. } => step.bytes(),
+            single => single.payload().len(),
+        }
+    }
+
+    /// The parts that a commit or a prepare step asks for, to which rights, limits and quotas apply. Empty for other
+    /// actions.
+    #[inline]
+    pub fn parts(&self) -> &[Part] {
+        match self {
+            Self::Commit { transaction, .. } => &transaction.parts,
+            Self::Step { step, .. } if let Step::Prepare { part, .. } = &**step => slice::from_ref(part),
+            _ => &[],
+        }
+    }
+
+    /// Whether it is a commit, or a step of a transaction.
+    #[inline]
+    pub fn is_transactional(&self) -> bool {
+        matches!(self, Self::Commit { .. } | Self::Step { .. })
     }
 
     /// `None` for a read.
@@ -108,14 +143,18 @@ impl Action {
             | Self::Delete { op_id, .. }
             | Self::Increment { op_id, .. }
             | Self::Update { op_id, .. }
-            | Self::Touch { op_id, .. } => Some(*op_id),
+            | Self::Touch { op_id, .. }
+            | Self::Commit { op_id, .. }
+            | Self::Step { op_id, .. } => Some(*op_id),
         }
     }
 
     /// Does nothing to a read.
     #[inline]
     pub fn set_op_id(&mut self, id: OpId) {
-        if let Some((op_id, _)) = self.id_and_clock_mut() {
+        if let Self::Commit { op_id, .. } | Self::Step { op_id, .. } = self {
+            *op_id = id;
+        } else if let Some((op_id, _)) = self.id_and_clock_mut() {
             *op_id = id;
         }
     }
@@ -128,7 +167,9 @@ impl Action {
             | Self::Put { .. }
             | Self::PutIfAbsent { .. }
             | Self::Delete { .. }
-            | Self::Touch { .. } => None,
+            | Self::Touch { .. }
+            | Self::Commit { .. }
+            | Self::Step { .. } => None,
         }
     }
 
@@ -143,7 +184,7 @@ impl Action {
 
     pub(crate) fn id_and_clock_mut(&mut self) -> Option<(&mut OpId, &mut u64)> {
         match self {
-            Self::Get { .. } => None,
+            Self::Get { .. } | Self::Commit { .. } | Self::Step { .. } => None,
             Self::Put { op_id, seen_clock, .. }
             | Self::PutIfAbsent { op_id, seen_clock, .. }
             | Self::Delete { op_id, seen_clock, .. }
@@ -158,12 +199,7 @@ impl Increment {
     /// The sum after adding to a value, which is a number as text; no value counts as 0.
     pub fn apply(&self, value: Option<&[u8]>) -> Result<i64, Failure> {
         let refuse = |message: String| Failure::new(ErrorCode::InvalidRequest, message);
-        // A file or a shell may have added a line end.
-        let parse = |value| core::str::from_utf8(value).ok()?.trim().parse::<i64>().ok();
-        let number = value.map_or(Some(0), parse).ok_or_else(|| {
-            let message = "the key's value is not a 64-bit integer; nothing was written. Put an integer first";
-            refuse(message.into())
-        })?;
+        let number = Self::number(value)?;
         let Self { by, magnitude_max, bounds, .. } = *self;
         if bounds.is_some_and(|(minimum, maximum)| !(minimum..=maximum).contains(&number.saturating_add(by))) {
             return Err(self.out_of_bounds());
@@ -176,6 +212,13 @@ impl Increment {
             ))),
             Some(sum) => Ok(sum),
         }
+    }
+
+    pub(crate) fn number(value: Option<&[u8]>) -> Result<i64, Failure> {
+        // A file or a shell may have added a line end.
+        let parse = |value| core::str::from_utf8(value).ok()?.trim().parse::<i64>().ok();
+        let message = "the key's value is not a 64-bit integer; nothing was written. Put an integer first";
+        value.map_or(Some(0), parse).ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, message))
     }
 
     /// The ID by which a repeat is recognized, if it has an idempotency key.

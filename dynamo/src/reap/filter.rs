@@ -9,10 +9,11 @@ use bytes::Bytes;
 use crate::{
     bug::{self, Bug},
     hlc,
-    ident::StoreKey,
+    ident::{RECORDS_BUCKET, StoreKey},
     layout::{ConflictRule, Layout, bucket_of},
     record,
     replica::ReplicaReply,
+    transaction::RecordKey,
     version::{EXPIRES_EMPTIED, Object, Version},
 };
 
@@ -58,6 +59,25 @@ pub enum Purpose {
     /// Dead strong keys with an abandoned promise. No audit removes them until a round with a higher ballot has
     /// superseded the promise.
     Settle,
+    /// The records of transactions that were last written before the horizon, and are not finished.
+    Finish,
+    /// Strong keys with values that were saved for backups.
+    Release,
+}
+
+impl Purpose {
+    /// Why a record needs the sweep of transactions before any other, and since which clock. Does not verify it.
+    pub fn of_transactions(bytes: &[u8]) -> Option<(Self, u64)> {
+        if !bytes.get(..2).is_some_and(record::is_register) {
+            return None;
+        }
+        let (bucket, key) = record::names(bytes)?;
+        let is_record = bucket == RECORDS_BUCKET.as_bytes() && key.len() == size_of::<RecordKey>();
+        if is_record && record::dead_since(bytes).is_none() {
+            return Some((Self::Finish, record::newest_clock(bytes)?));
+        }
+        record::has_saved(bytes).then_some((Self::Release, 0))
+    }
 }
 
 /// Selects records in a scan.
@@ -101,6 +121,12 @@ pub enum Demotion {
     Done,
 }
 
+impl Candidate {
+    fn live(store_key: StoreKey, digest: u128) -> Self {
+        Self { store_key, digest, bytes: 0, is_live: true, demotion: Demotion::Unneeded, needs_votes: false }
+    }
+}
+
 impl Horizon {
     /// The horizon `grace_ms` before the time that most of these clocks have reached. It is the lower median, so one
     /// clock that is ahead destroys nothing, and of three or more, one that is behind delays nothing. Without a grace
@@ -127,6 +153,11 @@ impl Filter {
 
     /// Judges a stored record. A damaged one is never selected.
     pub fn select(&self, store_key: &StoreKey, bytes: &[u8]) -> Option<Candidate> {
+        if matches!(self.purpose, Purpose::Finish | Purpose::Release) {
+            Purpose::of_transactions(bytes).filter(|it| it.0 == self.purpose && it.1 <= self.horizon.latest())?;
+            let digest = record::verify(store_key, bytes).ok()?;
+            return Some(Candidate::live(*store_key, digest));
+        }
         let bucket = bucket_of(record::bucket(bytes)?);
         let is_covered = match &self.scope {
             Scope::All => true,
@@ -151,14 +182,7 @@ impl Filter {
             }
             let digest =
                 if self.is_hidden(bucket, &object) { !digest } else { object.pins_digest(self.horizon.expired)? };
-            return Some(Candidate {
-                store_key: *store_key,
-                digest,
-                bytes: 0,
-                is_live: true,
-                demotion: Demotion::Unneeded,
-                needs_votes: false,
-            });
+            return Some(Candidate::live(*store_key, digest));
         }
         let (is_selected, bytes) = match self.purpose {
             Purpose::Remove => {
@@ -172,6 +196,7 @@ impl Filter {
                 let bytes = values.map(|version| version.content.len()).sum();
                 (object.register.is_none() == (self.purpose == Purpose::Strip) && bytes >= STRIP_BYTES_MIN, bytes)
             }
+            Purpose::Finish | Purpose::Release => return None,
             Purpose::Settle => (!object.is_settled(), bytes.len() as u64),
         };
         let demotion = self.demotion(bucket, &object);

@@ -6,12 +6,14 @@ use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_GUARD, FLAGS_REGISTER,
+    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_GUARD, FLAGS_PENDING,
     FORMAT, GUARD_HEAD_BYTES, HAS_REVISIONS, KIND_EXPIRES, KIND_VALUE, MANY_APPLIED, MANY_PINS, PIN_BYTES,
     REVISION_BYTES, Record, RecordError, SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum,
-    checksum,
+    checksum, is_register,
 };
 use crate::{
+    bug::{self, Bug},
+    codec::Codec,
     ident::{OpId, StoreKey},
     operation::Address,
     version::{
@@ -19,6 +21,7 @@ use crate::{
         SPENT_RECENT_MAX, STATE_MAGICS, Version, applied,
         demotion::DEMOTED_CLOCK,
         guard::{Guard, PINS_MAX, Pin},
+        pending::{Outline, Pending},
         register::{Ballot, Register},
         revision::Revision,
     },
@@ -28,7 +31,7 @@ use crate::{
 pub fn verify(store_key: &StoreKey, bytes: &[u8]) -> Result<u128, RecordError> {
     match bytes.first() {
         Some(&FORMAT) if bytes.len() >= BODY_AT && matches!(bytes[1], FLAGS | FLAGS_GUARD) => {}
-        Some(&FORMAT) if bytes.len() >= BODY_AT + ACCEPTOR_BYTES && bytes[1] == FLAGS_REGISTER => {
+        Some(&FORMAT) if bytes.len() >= BODY_AT + ACCEPTOR_BYTES && is_register(bytes) => {
             let (content, acceptor) = bytes.split_at(bytes.len() - 8);
             if acceptor_checksum(store_key, &content[content.len() + 8 - ACCEPTOR_BYTES..]).to_le_bytes() != acceptor {
                 return Err(RecordError::Damaged);
@@ -97,22 +100,40 @@ pub fn summary_of_verified(bytes: &[u8]) -> Result<Summary<'_>, RecordError> {
         }
     }
     let (expires, is_plain) = (if is_for_ever { 0 } else { expires }, is_plain && live == 1);
-    Ok(Summary { bucket: parts.bucket, key: parts.key, live, value_bytes, expires, digest, is_plain })
+    let has_intents = Outline::of(parts.pending).has_intents;
+    Ok(Summary { bucket: parts.bucket, key: parts.key, live, value_bytes, expires, digest, has_intents, is_plain })
 }
 
-/// The values of a verified record with their expiries, including hidden and expired ones.
+/// The values of a verified record with their expiries, including hidden and expired ones, and that of an intent.
 pub fn values(bytes: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
-    let (count, mut rest) = Parts::of(bytes).map_or((0, &[][..]), |parts| (parts.version_count, parts.versions));
+    let parts = Parts::of(bytes).map(|parts| (parts.version_count, parts.versions, parts.pending));
+    let (count, mut rest, pending) = parts.unwrap_or_default();
     let versions = (0..count).map_while(move |_| take_version(&mut rest));
-    versions.filter_map(|version| Some((version.value?.0, version.expires)))
+    let intended = Outline::of(pending).put.filter(|_| !bug::is_on(Bug::IndexSkipsIntent));
+    versions.filter_map(|version| Some((version.value?.0, version.expires))).chain(intended)
 }
 
-/// The digest in a record's header, and whether the record has no live version. Neither verifies the record nor reads
+/// Whether a register has intents of transactions. Does not verify the record.
+pub fn has_intents(bytes: &[u8]) -> bool {
+    pending(bytes).has_intents
+}
+
+/// Whether a register has saved values for backups. Does not verify the record.
+pub fn has_saved(bytes: &[u8]) -> bool {
+    pending(bytes).has_saved
+}
+
+fn pending(bytes: &[u8]) -> Outline<'_> {
+    let flagged = bytes.get(..BODY_AT).filter(|head| head[1] == FLAGS_PENDING);
+    flagged.and_then(|_| Parts::of(bytes)).map_or_else(Outline::default, |parts| Outline::of(parts.pending))
+}
+
+/// The digest in a record's header, and whether it has no live version and no intent. Neither verifies the record nor reads
 /// its values, so it suits bulk scans of records whose sum of digests is known. `None` if the header's counts exceed
 /// the record's length.
 pub fn outline(bytes: &[u8]) -> Option<(u128, bool)> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
-    let (mut is_deleted, mut rest) = (true, parts.versions);
+    let (mut is_deleted, mut rest) = (!Outline::of(parts.pending).has_intents, parts.versions);
     for _ in 0..parts.version_count {
         is_deleted &= take_version(&mut rest)?.value.is_none();
     }
@@ -196,10 +217,10 @@ fn hidden_since(bytes: &[u8]) -> Option<u64> {
 
 /// [`Object::is_settled`] of a register, without verifying it; `None` for any other record.
 pub fn is_settled(bytes: &[u8]) -> Option<bool> {
-    let parts = Parts::of(bytes.get(..BODY_AT).filter(|head| head[1] == FLAGS_REGISTER).and(Some(bytes))?)?;
+    let parts = Parts::of(bytes.get(..BODY_AT).filter(|head| is_register(head)).and(Some(bytes))?)?;
     let accepted = parts.entries.iter().map(pair).map(|(proposer, counter)| Ballot { counter, proposer }).max();
     let (counter, proposer) = pair(parts.acceptor.first_chunk()?);
-    Some(accepted.unwrap_or_default().settles(Ballot { counter, proposer }))
+    Some(parts.pending.is_empty() && accepted.unwrap_or_default().settles(Ballot { counter, proposer }))
 }
 
 /// Whether a record's pins have overflowed, or those of older clients have reached their bound. Does not verify it.
@@ -231,7 +252,7 @@ pub fn claimed_key(bytes: &[u8]) -> Option<StoreKey> {
 
 /// Splits a record that is at least as long as its header: what all replicas have in common, and the acceptor's part.
 fn split_acceptor(bytes: &[u8]) -> (&[u8], &[u8]) {
-    let own = if bytes[1] == FLAGS_REGISTER { ACCEPTOR_BYTES.min(bytes.len() - BODY_AT) } else { 0 };
+    let own = if is_register(bytes) { ACCEPTOR_BYTES.min(bytes.len() - BODY_AT) } else { 0 };
     bytes.split_at(bytes.len() - own)
 }
 
@@ -244,6 +265,8 @@ pub(super) struct Parts<'r> {
     pub(super) key: &'r [u8],
     /// Of a register; else empty.
     acceptor: &'r [u8],
+    /// Of a register with intents or saved values; else empty.
+    pending: &'r [u8],
     guard: Option<RawGuard<'r>>,
 }
 
@@ -307,6 +330,11 @@ impl<'r> Parts<'r> {
             spent_count = Some(many).filter(|many| *many >= spent_count)?;
         }
         let (spent, mut body) = body.split_at_checked(spent_count.checked_mul(SPENT_BYTES)?)?;
+        let mut pending = &[][..];
+        if head[1] == FLAGS_PENDING {
+            let length = u32::from_le_bytes(*take(&mut body)?) as usize;
+            pending = body.split_off(..length).filter(|pending| !pending.is_empty())?;
+        }
         let guard = if head[1] == FLAGS_GUARD { Some(RawGuard::take(&mut body)?) } else { None };
         let (body, key) = body.split_at_checked(body.len().checked_sub(key_bytes)?)?;
         let (versions, bucket) = body.split_at_checked(body.len().checked_sub(bucket_bytes)?)?;
@@ -315,7 +343,7 @@ impl<'r> Parts<'r> {
             return None;
         }
         let (entries, spent) = (entries.as_chunks().0, spent.as_chunks().0);
-        Some(Self { entries, spent, version_count, versions, bucket, key, acceptor, guard })
+        Some(Self { entries, spent, version_count, versions, bucket, key, acceptor, pending, guard })
     }
 }
 
@@ -370,7 +398,11 @@ fn read_register(parts: &Parts<'_>) -> Option<Register> {
         1 => true,
         _ => return None,
     };
-    Some(Register { applied, promised: Ballot { counter, proposer }, is_accepted })
+    let pending = match parts.pending {
+        [] => None,
+        encoded => Some(Pending::decode(encoded).ok().filter(|pending| !pending.is_empty())?.into()),
+    };
+    Some(Register { applied, pending, promised: Ballot { counter, proposer }, is_accepted })
 }
 
 /// `None` unless they descend and no hash occurs twice.

@@ -3,10 +3,11 @@
 use alloc::vec::Vec;
 
 use super::{
-    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_REGISTER, FORMAT, HAS_REVISIONS, KIND_EXPIRES,
-    KIND_VALUE, MANY_APPLIED, MANY_PINS, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
+    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_PENDING, FLAGS_REGISTER, FORMAT, HAS_REVISIONS,
+    KIND_EXPIRES, KIND_VALUE, MANY_APPLIED, MANY_PINS, SPENT_BYTES, VERSION_BYTES, acceptor_checksum, checksum, room,
 };
 use crate::{
+    codec::Codec,
     operation::Address,
     version::{Content, Object, Version},
 };
@@ -35,6 +36,12 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
     }
     for applied in applied {
         bytes.extend_from_slice(&pair(applied.client, applied.sequence));
+    }
+    if let Some(pending) = object.pending() {
+        bytes[1] = FLAGS_PENDING;
+        let pending = pending.encode();
+        bytes.extend(u32::try_from(pending.len()).expect("values are far shorter than 4 GiB").to_le_bytes());
+        bytes.extend(pending);
     }
     if let Some(guard) = object.guard.as_ref().filter(|_| object.register.is_none()) {
         bytes[1] = FLAGS_GUARD;

@@ -15,9 +15,10 @@ use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, EXPIRES_BYTES, FLAGS, FLAGS_REGISTER, FORMAT, KIND_EXPIRES,
-    KIND_VALUE, SPENT_BYTES,
+    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, EXPIRES_BYTES, FLAGS, FORMAT, KIND_EXPIRES, KIND_VALUE,
+    SPENT_BYTES,
     decode::{Parts, pair, take_version},
+    is_register,
 };
 
 /// Marks a packed record. It is in the first byte, where an ordinary record has its format number.
@@ -48,7 +49,7 @@ pub fn split<'r>(record: &'r [u8], buffer: &'r mut Vec<u8>) -> Option<Split<'r>>
         Some(packed) => (packed, take_version(&mut versions)?.value.map_or(&[][..], |(value, _)| value)),
         None => (record, versions),
     };
-    let acceptor_bytes = if record[1] == FLAGS_REGISTER { ACCEPTOR_BYTES } else { 0 };
+    let acceptor_bytes = if is_register(record) { ACCEPTOR_BYTES } else { 0 };
     let (rest, acceptor) = form.split_at(form.len() - acceptor_bytes);
     let head = &rest[..rest.len() - values.len() - bucket.len() - key.len()];
     (record[0] == FORMAT).then_some(Split { head, values, bucket, key, acceptor })

@@ -12,12 +12,12 @@
 //! A replica adopts an object from read repair or anti-entropy if its ballot is higher, but does not mark it as
 //! accepted. No majority may ever have accepted that value, so such a copy does not count as a vote in a read.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use core::mem;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Actor, CausalContext, Content, Dot, Object, Version, put::ReadContext};
+use super::{Actor, CausalContext, Content, Dot, Object, Version, pending::Pending, put::ReadContext};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -91,6 +91,11 @@ impl Ballot {
         promised <= self || promised == self.next(self.proposer)
     }
 
+    /// A number that is unique to the round with this ballot, with overwhelming probability.
+    pub fn token(self) -> u64 {
+        xxh3_64([self.counter, self.proposer].map(u64::to_le_bytes).as_flattened())
+    }
+
     /// The dot of the value that a proposer writes under this ballot.
     pub fn dot(self) -> Dot {
         Dot { actor: Actor(self.proposer), seq: self.counter }
@@ -140,6 +145,8 @@ const REMOVED: Actor = Actor(0);
 pub struct Register {
     /// The last writes that led to the value, in the stored form of [`super::applied::Applied`].
     pub applied: Vec<OpId>,
+    /// Part of the value, like `applied`. It is never empty.
+    pub pending: Option<Box<Pending>>,
     /// The acceptor accepts nothing below this ballot. Not part of the value: every replica has its own.
     pub promised: Ballot,
     /// Whether the value was accepted here, and not copied from another replica.
@@ -185,9 +192,14 @@ impl Object {
     }
 
     /// Whether the record may be removed. A proposer with a higher promise may have got it from this replica before the value
-    /// came, and would not learn of the value from those that have removed it. `true` if it is no register.
+    /// came, and would not learn of the value from those that have removed it. Intents and saved values keep it too.
+    /// `true` if it is no register.
     pub fn is_settled(&self) -> bool {
-        self.register.as_ref().is_none_or(|register| self.ballot().settles(register.promised))
+        let is_kept = self.pending().is_some_and(|pending| {
+            !pending.intents.is_empty() && !bug::is_on(Bug::TxnReapIgnoresIntent)
+                || !pending.saved.is_empty() && !bug::is_on(Bug::TxnReapIgnoresSaved)
+        });
+        !is_kept && self.register.as_ref().is_none_or(|register| self.ballot().settles(register.promised))
     }
 
     /// This object as a register. Of what was written before its bucket was strong, the last write is the initial value,
@@ -228,8 +240,8 @@ impl Object {
         }
         if theirs.outranks(&ours) {
             let promised = ours.register.map_or_else(Ballot::default, |register| register.promised);
-            let applied = theirs.register.map_or_else(Vec::new, |register| register.applied);
-            ours = Self { register: Some(Register { applied, promised, is_accepted: false }), ..theirs };
+            let register = Register { promised, is_accepted: false, ..theirs.register.unwrap_or_default() };
+            ours = Self { register: Some(register), ..theirs };
         }
         *self = ours;
     }
@@ -277,8 +289,8 @@ impl Object {
         if is_prepare {
             self.register = self.register.take().map(|register| Register { promised, ..register });
         } else {
-            let register = Register { applied: asked.applied.clone(), promised, is_accepted: true };
-            *self = Self { register: Some(register), ..proposal.clone() };
+            *self = proposal.clone();
+            self.register = self.register.take().map(|register| Register { promised, is_accepted: true, ..register });
         }
         true
     }

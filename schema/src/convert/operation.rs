@@ -1,4 +1,4 @@
-//! Encodes and decodes client operations (get, put, delete, increment, update and touch), singly and in batches.
+//! Encodes and decodes client operations (get, put, delete, increment, update, touch and commit), singly and in batches.
 
 use bytes::Bytes;
 use dynamo::{
@@ -15,11 +15,15 @@ use super::{
     check_limit,
     failure::{decode_consistency, encode_consistency},
     invalid, malformed, too_large,
+    transaction::{decode_commit, decode_step, encode_commit, encode_step},
 };
 use crate::kv_capnp as wire;
 
 /// The maximum size of an operation, excluding its value.
 const OPERATION_BYTES_BESIDE_VALUE: usize = 16 * 1024;
+
+/// What each part of a transaction adds to its size in a message, besides its names, value and context.
+const PART_BYTES: usize = 128;
 
 /// Reads a batch. An invalid operation gets an error of its own. A batch that is too large is refused as a whole, and
 /// none of its operations is decoded.
@@ -84,6 +88,8 @@ pub fn encode_operation(mut wire: wire::operation::Builder<'_>, operation: &Oper
     }
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
     match &operation.action {
+        Action::Commit { transaction, op_id } => encode_commit(wire.init_commit(), operation, transaction, *op_id),
+        Action::Step { step, op_id } => encode_step(wire.init_step(), operation, step, *op_id),
         Action::Increment { increment: add, op_id, seen_clock, ttl_ms } => {
             let mut increment = match add.bounds {
                 None => wire.init_increment(),
@@ -236,8 +242,9 @@ pub fn operation_bytes(operation: &Operation) -> usize {
         Action::PutIfAbsent { waiter, .. } => waiter.map_or(1, |_| 18),
         Action::Increment { .. } => 19,
         Action::Update { .. } | Action::Touch { .. } => 2,
+        Action::Commit { .. } | Action::Step { .. } => PART_BYTES * operation.action.parts().len().max(1),
     };
-    address + operation.action.payload().len() + context
+    address + operation.action.payload_bytes() + context
 }
 
 /// Why an operation could not be read.
@@ -267,6 +274,8 @@ struct Draft {
 /// `Ready` is an action that refers to no bytes of the batch.
 enum DraftAction {
     Ready(Action),
+    /// An operation that has copied its bytes, including its names.
+    Whole(Box<Operation>),
     Put {
         value: Span,
         hash: Option<u128>,
@@ -311,6 +320,7 @@ impl Draft {
         };
         let mut action = match self.action {
             DraftAction::Ready(action) => action,
+            DraftAction::Whole(operation) => return (*operation).into(),
             DraftAction::Put { value, hash, basis, expires_by, op_id, seen_clock, ttl_ms } => {
                 let (value, basis) = (bytes.slice(value), basis.map_context(|span| context(span, expires_by)));
                 Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms }
@@ -342,6 +352,8 @@ struct Reading<'m> {
     value_bytes_max: usize,
     /// The last bucket name: most batches use one bucket, and its name is copied once.
     bucket: Option<Span>,
+    /// The size of the operations that are not in the buffer.
+    copied_bytes: usize,
 }
 
 impl<'m> Reading<'m> {
@@ -351,7 +363,7 @@ impl<'m> Reading<'m> {
             _ => BATCH_BYTES_MAX,
         };
         let gather = BatchBuffer::new(bytes_max, 2 * count);
-        Self { gather, bytes_max, value_bytes_max, bucket: None }
+        Self { gather, bytes_max, value_bytes_max, bucket: None, copied_bytes: 0 }
     }
 
     fn operation(&mut self, operation: wire::operation::Reader<'m>) -> Result<Draft, Refusal> {
@@ -372,10 +384,32 @@ impl<'m> Reading<'m> {
             Ok(wire::operation::Idempotent(idempotent)) => {
                 self.idempotent(idempotent.map_err(|error| malformed("idempotent", error))?)
             }
+            Ok(wire::operation::Commit(commit)) => {
+                self.whole(decode_commit(commit.map_err(|error| malformed("commit", error))?, self.value_bytes_max)?)
+            }
+            Ok(wire::operation::Step(step)) => {
+                self.whole(decode_step(step.map_err(|error| malformed("step", error))?)?)
+            }
             Err(unknown) => {
                 Err(invalid("operation", format_args!("kind {} is unknown to this node", unknown.0)).into())
             }
         }
+    }
+
+    fn whole(&mut self, operation: Operation) -> Result<Draft, Refusal> {
+        self.copied_bytes += operation.action.payload_bytes();
+        if self.copied_bytes > BATCH_BYTES_MAX {
+            return Err(Refusal::Batch { bytes: self.copied_bytes, bytes_max: BATCH_BYTES_MAX });
+        }
+        let (consistency, action) = (operation.consistency, DraftAction::Whole(operation.into()));
+        Ok(Draft {
+            bucket: None,
+            key: self.add(&[])?,
+            consistency,
+            action,
+            idempotency_key: None,
+            attempt: Attempt::default(),
+        })
     }
 
     fn idempotent(&mut self, wire: wire::idempotent::Reader<'m>) -> Result<Draft, Refusal> {

@@ -253,11 +253,15 @@ pub async fn unblocked<T: Send + 'static>(
         .unwrap_or_else(|error| Err(Failure::new(ErrorCode::Internal, error.to_string())))
 }
 
+/// A strong key holds its value, an intent, and a saved value for each of two running backups and of two that have just
+/// ended.
+const REGISTER_VALUES_MAX: usize = 6;
+
 /// The longest record that is accepted from another node: an object that merges the siblings of every owner, each as large as one node
 /// accepts.
 fn record_bytes_max(config: &Config, known: &RingSnapshot) -> usize {
     let replicas = known.ring.layouts().map(|layout| layout.replicas).max().unwrap_or_default();
-    (usize::from(replicas) + 1) * object_bytes_max(config)
+    ((usize::from(replicas) + 1) * object_bytes_max(config)).max(REGISTER_VALUES_MAX * config.value_bytes_max as usize)
 }
 
 fn object_bytes_max(config: &Config) -> usize {

@@ -47,7 +47,7 @@ pub(crate) use self::{
 };
 pub use self::{
     admission::{AdmissionLimit, ConnectionQuota},
-    driver::{Driver, RangeRead},
+    driver::{Driver, RangeRead, TransactionHost},
     index_owner::NodeIndexes,
     intake::Intake,
     node_parts::NodeParts,
@@ -151,6 +151,8 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
     if driver.number == 0 {
         tasks.push(tokio::task::spawn_local(save_known_peers(Rc::clone(driver))));
         tasks.push(tokio::task::spawn_local(index_owner::run(Rc::clone(driver))));
+        let host = TransactionHost(Rc::clone(driver));
+        tasks.push(tokio::task::spawn_local(async move { control::transactions::sweep(&host).await }));
         tasks.push(tokio::task::spawn_local(load_sampling::run(Arc::clone(&driver.node))));
     }
     tasks

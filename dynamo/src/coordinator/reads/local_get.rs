@@ -145,7 +145,7 @@ impl Coordinator {
         self.shared.confirmations_resume = now.after(PAUSE_MS);
     }
 
-    /// The reply to a get, unless the read failed, or a strong get has found a record that is no vote. The store must
+    /// The reply to a get, unless the read failed, or a strong get has found a record that is no vote or has intents. The store must
     /// have verified the record's checksum.
     pub fn finish_local_get(&self, get: LocalGet<'_>, result: &ReplicaReply, now_wall_ms: u64) -> Option<Reply> {
         let object = match result {
@@ -156,6 +156,7 @@ impl Coordinator {
         let (key, store_key) = (&config.token_key, &get.address.store_key);
         let context = match get.strong_term {
             None => token::seal_object(key, store_key, &object),
+            Some(_) if object.has_intents() && !bug::is_on(Bug::TxnReadIgnoresIntent) => return None,
             Some(_) if *result == ReplicaReply::Absent || object.is_vote(self.shared.role.ballot_base) => {
                 token::seal(key, store_key, &object.seen_value())
             }

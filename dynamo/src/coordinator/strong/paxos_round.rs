@@ -26,7 +26,7 @@ use crate::{
     bug::{self, Bug},
     coordinator::{
         call::Ask,
-        effects::{Effect, PeerCallResult},
+        effects::{Effect, PeerCallResult, TransactionWork},
         failure::{FailureReason, QuorumFailure, reason},
         reads::quorum_read::{is_omitted, must_repeat},
         state::{OperationState, Shared, Transition},
@@ -36,6 +36,7 @@ use crate::{
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     tick::Tick,
+    transaction::PATIENCE_MS,
     version::{Object, register::Ballot},
 };
 
@@ -46,6 +47,9 @@ const WAIT_PHASES_MAX: u64 = 8;
 
 /// How long a read waits for more owners, in addition to the round trip to them, before it runs a Paxos round.
 const FURTHER_OWNERS_MS: u64 = 30;
+
+/// The round trips that an attempt of a transaction may need from its first intent until that is resolved.
+const ATTEMPT_ROUND_TRIPS: u64 = 8;
 
 #[derive(Debug)]
 pub(in crate::coordinator) struct PaxosRound {
@@ -96,6 +100,8 @@ enum Phase {
     Queued,
     /// An increment that joins the queue at this time, to let a compare-and-set pass.
     Paused(Tick),
+    /// Had the turn when its queue was parked, and resumes it at this time unless another operation has done so.
+    Parked(Tick),
     ReadStage,
     Preparing,
     Accepting,
@@ -204,6 +210,10 @@ impl PaxosRound {
             return self.abandon(failure, state, shared);
         }
         match notice {
+            QueueEvent::Decided { decision: Decision::Blocked, .. } => {
+                self.place = None;
+                return state.read_at_proposer(shared);
+            }
             QueueEvent::Decided { decision, is_in_doubt, accepted } => {
                 self.place = None;
                 self.note_contention(&decision, state, shared);
@@ -226,7 +236,11 @@ impl PaxosRound {
         match decision {
             Decision::Conflict { .. } => shared.registers.pauses.on_conflict(store_key, shared.now),
             Decision::Applied { .. } => shared.registers.pauses.on_success(store_key),
-            Decision::Read | Decision::Invalid(_) | Decision::Refused(_) => {}
+            Decision::Read
+            | Decision::Blocked
+            | Decision::Answered(_)
+            | Decision::Invalid(_)
+            | Decision::Refused(_) => {}
         }
     }
 
@@ -291,7 +305,7 @@ impl PaxosRound {
             && let Ok((object, _)) = record::read(address, &lead.record)
         {
             (self.ballot, self.current, self.is_divided) = (lead.next, object, false);
-            return self.propose(state, shared);
+            return self.propose(Some(lead), state, shared);
         }
         self.prepare(state, shared);
     }
@@ -308,12 +322,23 @@ impl PaxosRound {
         self.ask_all(&Bytes::from(request), state, shared);
     }
 
-    /// Asks every owner to accept the value after the operations in the queue.
-    fn propose(&mut self, state: &mut OperationState, shared: &mut Shared) {
-        self.start_phase(Phase::Accepting, state, shared);
-        let is_chosen = !self.is_divided || !self.current.was_proposed();
+    /// Asks every owner to accept the value after the operations in the queue. With a lead, it parks the queue instead if
+    /// they all wait for intents.
+    fn propose(&mut self, lead: Option<Lead>, state: &mut OperationState, shared: &mut Shared) {
+        let (address, is_chosen) = (&state.operation.address, !self.is_divided || !self.current.was_proposed());
         let mut round = self.round(is_chosen, state, shared);
-        let decisions = shared.registers.fill(state.operation.address.store_key, &mut round, shared.now);
+        let decisions = shared.registers.fill(address.store_key, &mut round, shared.now);
+        for attempt in shared.registers.new_obstacles(address.store_key, &round, shared.now) {
+            shared.effects.push(Effect::Transactions(TransactionWork::Push { address: address.clone(), attempt }));
+        }
+        if let Some(lead) = lead.filter(|_| decisions.is_empty())
+            && let Some(until) = shared.registers.park(address.store_key, shared.now)
+        {
+            shared.registers.lead(address.store_key, lead);
+            (self.phase, self.pending, state.wake_at) = (Phase::Parked(until), ReplicaSet::NONE, Some(until));
+            return;
+        }
+        self.start_phase(Phase::Accepting, state, shared);
         let object = round.proposal();
         let record = Bytes::from(record::encode(&state.operation.address, &object));
         self.ask_all(&record, state, shared);
@@ -321,7 +346,9 @@ impl PaxosRound {
     }
 
     fn round(&self, is_chosen: bool, state: &OperationState, shared: &Shared) -> Round {
-        let rules = Rules { wall_ms: state.wall_ms(shared.now), lanes_max: shared.config.lanes_max, is_chosen };
+        let patience_ms = PATIENCE_MS + ATTEMPT_ROUND_TRIPS * u64::from(shared.distances.farthest_ms());
+        let rules =
+            Rules { wall_ms: state.wall_ms(shared.now), lanes_max: shared.config.lanes_max, patience_ms, is_chosen };
         Round::new(
             self.current.above_floor(shared.role.floor_clock).as_ref().unwrap_or(&self.current),
             self.ballot,
@@ -414,7 +441,7 @@ impl PaxosRound {
         let is_granted = match self.phase {
             Phase::ReadStage => true,
             Phase::Preparing => promised == self.ballot,
-            Phase::Accepting | Phase::Queued | Phase::Paused(_) | Phase::Waiting(_) => false,
+            Phase::Accepting | Phase::Queued | Phase::Paused(_) | Phase::Parked(_) | Phase::Waiting(_) => false,
         };
         self.is_outbid |= !is_granted;
         self.is_divided |= is_granted && !is_first && ballot != self.current.ballot();
@@ -448,6 +475,9 @@ impl PaxosRound {
             }
         }
         match (verdict, self.phase) {
+            (Verdict::Reached, Phase::ReadStage) if self.change.is_none() && self.is_reserved() => {
+                state.read_at_proposer(shared)
+            }
             (Verdict::Reached, Phase::ReadStage)
                 if !self.is_divided || bug::is_on(Bug::RegisterReadWithoutAgreement) =>
             {
@@ -455,7 +485,7 @@ impl PaxosRound {
             }
             (Verdict::Reached, Phase::ReadStage) => self.conclude_divided(state, shared),
             (Verdict::Reached, Phase::Preparing) => {
-                self.propose(state, shared);
+                self.propose(None, state, shared);
                 Transition::Wait
             }
             (Verdict::Reached, Phase::Accepting) => self.succeed(state, shared),
@@ -476,6 +506,10 @@ impl PaxosRound {
             }
             (Verdict::Pending | Verdict::Reached, _) => Transition::Wait,
         }
+    }
+
+    fn is_reserved(&self) -> bool {
+        self.current.has_intents() && !bug::is_on(Bug::TxnReadIgnoresIntent)
     }
 
     /// A majority agrees on the value: that answers a read, and a waiter who has to go on waiting.
@@ -550,6 +584,12 @@ impl PaxosRound {
         match self.phase {
             Phase::Waiting(due) if due <= shared.now => self.prepare(state, shared),
             Phase::Paused(end) if end <= shared.now => self.join_queue(state, shared),
+            Phase::Parked(until) if until <= shared.now => {
+                self.phase = Phase::Queued;
+                if self.place.is_some_and(|place| shared.registers.unpark(state.operation.address.store_key, place)) {
+                    self.propose_or_prepare(state, shared);
+                }
+            }
             Phase::ReadStage if self.waits_until.is_some() => return self.conclude(state, shared),
             Phase::ReadStage if self.may_hedge() && shared.take_hedge() => {
                 shared.counters.hedges += 1;
@@ -558,6 +598,7 @@ impl PaxosRound {
             }
             Phase::Queued
             | Phase::Paused(_)
+            | Phase::Parked(_)
             | Phase::ReadStage
             | Phase::Preparing
             | Phase::Accepting
@@ -605,7 +646,8 @@ impl PaxosRound {
         let outcome = replies::outcome(self.change.as_ref(), decided, value, state, shared);
         if state.writes_at_each_quorum() && !matches!(outcome, Outcome::Failed(_)) {
             // A touch of a key that was never written has nothing to replicate.
-            let record = (!value.versions.is_empty()).then(|| record::encode(&state.operation.address, value).into());
+            let has_content = !value.versions.is_empty() || state.operation.action.is_transactional();
+            let record = has_content.then(|| record::encode(&state.operation.address, value).into());
             state.acknowledge(Reply { outcome, receipt }, record.as_ref(), shared);
         } else {
             state.reply(outcome, receipt, shared);

@@ -5,18 +5,24 @@
 //! increments combined. Puts are not combined, because they would lose their contexts, fencing tokens and watch events.
 //! No decision is final until a majority has accepted the round.
 
-use alloc::string::ToString;
+mod intents;
+mod records;
+
+use alloc::{boxed::Box, string::ToString, sync::Arc};
 
 use bytes::Bytes;
 
+pub(in crate::coordinator) use self::intents::Preparation;
+use self::intents::Waits;
 use crate::{
     bug::{self, Bug},
     hlc,
     ident::{OpId, STAMP_MIN, idempotency},
-    operation::{ErrorCode, Failure, Increment, StaleStamp, Waiter, inherited_expiry, value_hash},
+    operation::{Answer, ErrorCode, Failure, Increment, StaleStamp, Step, Waiter, inherited_expiry},
     version::{
         CausalContext, Content, Object, Version,
         applied::{Applied, KeyStatus, RetryStatus},
+        pending::Pending,
         register::{Ballot, Register},
     },
 };
@@ -39,6 +45,9 @@ pub(in crate::coordinator) enum Mutation {
     Touch,
     /// Drops the value's bytes if it has expired at this clock ([`crate::token::expired_at`]).
     Strip(u64),
+    Prepare(Box<Preparation>),
+    /// Any other step of a transaction.
+    Step(Arc<Step>),
 }
 
 /// The condition that a key's current value must satisfy for a write to be applied.
@@ -57,12 +66,16 @@ pub(in crate::coordinator) enum Expected {
 pub(in crate::coordinator) enum Decision {
     /// The operation is a read, and returns the round's value.
     Read,
+    /// The operation is a read, and has to [wait for intents](Step::Read).
+    Blocked,
+    /// The operation is a step of a transaction.
+    Answered(Box<Answer>),
     /// The value includes the write, which this round or an earlier one applied.
     Applied { sum: Option<i64> },
     /// The value is not the expected one. `is_certain` is false if the register may have forgotten that it applied an
     /// earlier attempt.
     Conflict { is_certain: bool },
-    /// The increment can't be applied to the value.
+    /// The increment or step can't be applied to the value.
     Invalid(Failure),
     /// The register can't determine whether it has applied the write, or the write's stamp is too far ahead. `None` if
     /// the write has no stamp.
@@ -74,6 +87,8 @@ pub(in crate::coordinator) enum Decision {
 pub(in crate::coordinator) struct Rules {
     pub(in crate::coordinator) wall_ms: u64,
     pub(in crate::coordinator) lanes_max: usize,
+    /// The age from which an attempt of a transaction is not waited for.
+    pub(in crate::coordinator) patience_ms: u64,
     /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version
     /// that takes effect has a majority under one ballot, which watches rely on.
     pub(in crate::coordinator) is_chosen: bool,
@@ -90,6 +105,10 @@ pub(in crate::coordinator) struct Round {
     /// survives the next round.
     increments_left: usize,
     has_written: bool,
+    pending: Pending,
+    waits: Waits,
+    /// Whether it has left an operation to a later round.
+    has_deferred: bool,
 }
 
 impl Change {
@@ -109,17 +128,48 @@ impl Round {
         let applied = Applied::decode(current.register.as_ref().map_or(&[], |register| &register.applied));
         let value = Object::register_of(current.versions.first().cloned(), Register::default());
         let increments_left = if rules.is_chosen { rules.lanes_max.div_ceil(2) } else { 0 };
-        Self { ballot, rules, value, applied, increments_left, has_written: false }
+        let (pending, waits) = (current.pending().cloned().unwrap_or_default(), Waits::default());
+        Self { ballot, rules, value, applied, increments_left, has_written: false, pending, waits, has_deferred: false }
+    }
+
+    /// Decides a get.
+    pub(in crate::coordinator) fn read(&mut self) -> Decision {
+        if self.is_reserved(Bug::TxnReadIgnoresIntent) { Decision::Blocked } else { Decision::Read }
     }
 
     /// Decides a write, or returns `None` if it has to wait for another round. `is_behind_waiter`: another client has
     /// waited longer for the key.
     pub(in crate::coordinator) fn decide(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
-        match change.mutation {
-            Mutation::Touch => return self.touch(change.expires),
-            Mutation::Strip(clock) => return self.strip(clock),
-            Mutation::Set(..) | Mutation::Add(_) => {}
+        let decision = match &change.mutation {
+            Mutation::Prepare(preparation) => self.prepare(preparation),
+            Mutation::Step(step) => self.step(step, change.op_id),
+            Mutation::Strip(_) if self.is_reserved(Bug::TxnWriteIgnoresIntent) => {
+                Some(Decision::Conflict { is_certain: true })
+            }
+            _ if self.is_reserved(Bug::TxnWriteIgnoresIntent) => None,
+            Mutation::Touch => self.touch(change.expires),
+            Mutation::Strip(clock) => self.strip(*clock),
+            Mutation::Set(..) | Mutation::Add(_) => self.set_or_add(change, is_behind_waiter),
+        };
+        self.has_deferred |= decision.is_none();
+        decision
+    }
+
+    fn step(&mut self, step: &Step, op_id: OpId) -> Option<Decision> {
+        match step {
+            Step::Record(step) => self.decide_record(step, op_id),
+            Step::Backups(change) => self.decide_backups(*change),
+            Step::Resolve { attempt, commit } => self.resolve(*attempt, commit.as_ref()),
+            Step::Release(exclusions) => {
+                self.release(exclusions);
+                Some(Decision::Answered(Answer::Done.into()))
+            }
+            Step::Read { .. } => Some(self.read()).filter(|decision| *decision == Decision::Read),
+            Step::Prepare { .. } => Some(Decision::Invalid(Answer::unexpected())),
         }
+    }
+
+    fn set_or_add(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
         if change.op_id.is_stamped() {
             self.applied.open_lanes(self.clock());
         }
@@ -144,9 +194,8 @@ impl Round {
             Mutation::Set(_, expected) if is_behind_waiter || !self.has(expected) => {
                 Some(Decision::Conflict { is_certain })
             }
-            Mutation::Touch => self.touch(change.expires),
-            Mutation::Strip(clock) => self.strip(*clock),
-            Mutation::Set(..) if self.has_written || !self.rules.is_chosen => None,
+            Mutation::Touch | Mutation::Strip(_) | Mutation::Prepare(_) | Mutation::Step(_) => None,
+            Mutation::Set(..) if !self.may_set() => None,
             Mutation::Set(content, _) => {
                 self.increments_left = 0;
                 Some(self.write(change, stamp, content.clone(), self.expiry_of(change), None))
@@ -167,8 +216,7 @@ impl Round {
                         self.applied.remember_key(id, sum, self.rules.wall_ms);
                     }
                     let kept = self.live().filter(|_| !increment.resets_ttl).map(|version| version.expires);
-                    let bytes = Bytes::from(sum.to_string());
-                    let content = Content::Value { hash: value_hash(&bytes), bytes };
+                    let content = Content::of(Bytes::from(sum.to_string()));
                     Some(self.write(change, stamp, content, kept.unwrap_or(change.expires), Some(sum)))
                 }
             },
@@ -189,7 +237,7 @@ impl Round {
     /// Like a touch, it keeps the version, so watches see no delete. The reaper's copy may be stale, so the expiry is
     /// checked again here.
     fn strip(&mut self, clock: u64) -> Option<Decision> {
-        if self.has_written || !self.rules.is_chosen {
+        if !self.may_set() {
             return None;
         }
         let agreed = clock.min(hlc::clock_of(self.rules.wall_ms));
@@ -206,7 +254,8 @@ impl Round {
     pub(in crate::coordinator) fn proposal(self) -> Object {
         let promised = self.ballot.next(self.ballot.proposer);
         let mut object = self.value;
-        object.register = Some(Register { applied: self.applied.encode(), promised, is_accepted: false });
+        let pending = (!self.pending.is_empty()).then(|| self.pending.into());
+        object.register = Some(Register { applied: self.applied.encode(), pending, promised, is_accepted: false });
         object.context.add(self.ballot.dot());
         object
     }
@@ -231,8 +280,6 @@ impl Round {
         }
     }
 
-    /// The version's clock is above the one before, however wrong the clocks of nodes are, so it can serve as a fencing token. It
-    /// is above the stamp too, so that the floor covers every write of a key that was reaped.
     fn write(
         &mut self,
         change: &Change,
@@ -241,15 +288,37 @@ impl Round {
         expires: u64,
         sum: Option<i64>,
     ) -> Decision {
-        let stamp = stamp.unwrap_or(0);
-        let clock = hlc::next(self.rules.wall_ms, [change.seen_clock]).max(self.clock().max(stamp).saturating_add(1));
         let op_id = if self.locks(change) { change.op_id.of_lock() } else { change.op_id };
-        let version = Version { dot: self.ballot.dot(), op_id, clock, expires, content };
-        self.value = Object::register_of(Some(version), Register::default());
+        let seen = hlc::next(self.rules.wall_ms, [change.seen_clock]).saturating_sub(1);
+        self.add_version(op_id, seen.max(stamp.unwrap_or(0)), content, expires);
         self.applied.remember(change.op_id, sum, self.rules.lanes_max);
         self.applied.forget_keys(self.rules.wall_ms);
-        self.has_written = true;
         Decision::Applied { sum }
+    }
+
+    /// The version's clock is above the one before, however wrong the clocks of nodes are, so it can serve as a fencing token. It
+    /// is above the write's stamp too, so that the floor covers every write of a key that was reaped.
+    fn add_version(&mut self, op_id: OpId, above: u64, content: Content, expires: u64) {
+        let clock = hlc::clock_of(self.rules.wall_ms).max(self.clock().max(above).saturating_add(1));
+        let version = Version { dot: self.ballot.dot(), op_id, clock, expires, content };
+        self.value = Object::register_of(Some(version), Register::default());
+        self.has_written = true;
+    }
+
+    /// Whether the round may still create a version that replaces the value, instead of adding to it.
+    fn may_set(&self) -> bool {
+        self.rules.is_chosen && !self.has_written
+    }
+
+    /// Creates the round's last version.
+    fn set_version(&mut self, op_id: OpId, above: u64, content: Content, expires: u64) {
+        self.add_version(op_id, above, content, expires);
+        self.increments_left = 0;
+    }
+
+    /// A time far in the future comes from a wrong clock, and counts as old.
+    fn age_ms(&self, since_ms: u64) -> u64 {
+        self.rules.wall_ms.abs_diff(since_ms)
     }
 
     /// Whether a write takes a lock, or renews one by writing its holder again. An expired lock may have been stripped.
@@ -278,6 +347,11 @@ impl Round {
 
     fn live(&self) -> Option<&Version> {
         self.value.value_at(hlc::clock_of(self.rules.wall_ms))
+    }
+
+    /// The value's bytes, even if it has expired.
+    fn stored_bytes(&self) -> Option<&Bytes> {
+        self.value.versions.first()?.content.bytes()
     }
 
     fn live_bytes(&self) -> Option<&[u8]> {

@@ -5,12 +5,15 @@
 //! one proposer would only preempt each other. Once a majority has accepted a round, the proposer has the *lead*: that
 //! majority has also promised its next ballot, so the next round can skip the prepare phase. A lead is only an
 //! optimization, since another proposer may have obtained a higher promise in the meantime.
+//!
+//! If all operations wait for the intents of transactions, the queue is *parked*, and runs no rounds until another joins.
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
     vec::Vec,
 };
+use core::mem;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,8 +27,9 @@ use crate::{
     hlc,
     ident::StoreKey,
     layout::View,
-    operation::Receipt,
+    operation::{Receipt, Step},
     tick::Tick,
+    transaction::{AttemptId, PATIENCE_MS},
     version::{Object, register::Ballot},
 };
 
@@ -41,6 +45,9 @@ const DEFERRED_MAX: usize = 64;
 /// How many operations at the tail of a queue are candidates to run the next round.
 const CANDIDATES_MAX: usize = 256;
 
+/// A parked queue runs a round after this long, because another proposer may have resolved the intents.
+const RECHECK_MS: u64 = 100;
+
 /// A cached Paxos promise: a value that a majority has accepted, and the next ballot, which that majority has promised.
 #[derive(Clone, Debug)]
 pub(in crate::coordinator) struct Lead {
@@ -52,7 +59,8 @@ pub(in crate::coordinator) struct Lead {
     pub(in crate::coordinator) is_repair: bool,
 }
 
-/// Identifies an operation in its queue, and orders it: reads first, then writes by their stamps (client timestamps).
+/// Identifies an operation in its queue, and orders it: those that never wait first, then the others by their stamps
+/// (client timestamps), priorities or arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::coordinator) struct Place {
     order: u64,
@@ -91,6 +99,11 @@ pub(in crate::coordinator) struct Registers {
 struct Queue {
     waiting: BTreeMap<Place, Queued>,
     turn: Place,
+    is_parked: bool,
+    /// When it must run a round even if that decides nothing; `None` unless it has been parked since its last one.
+    recheck_at: Option<Tick>,
+    /// The attempts that it has reported as obstacles, and when.
+    reported: Vec<(AttemptId, Tick)>,
 }
 
 #[derive(Debug)]
@@ -122,7 +135,7 @@ impl Registers {
         xxh3_64(&seed)
     }
 
-    /// Queues an operation that arrived at `wall_ms`; it gets the turn if it is alone. The lowest stamp goes first, before the
+    /// Queues an operation that arrived at `wall_ms`; it gets the turn if no round runs. The lowest stamp goes first, before the
     /// watermark reaches it. A stamp counts only within half a second of the arrival, so a wrong clock starves no client.
     pub(in crate::coordinator) fn join(
         &mut self,
@@ -133,15 +146,27 @@ impl Registers {
         deadline: Tick,
     ) -> Place {
         let (now, margin) = (hlc::clock_of(wall_ms), hlc::clock_of(hlc::AHEAD_MS_MAX));
-        let order = change.as_ref().map_or(0, |change| match change.op_id.is_stamped() {
-            true => change.op_id.sequence.clamp(now.saturating_sub(margin), now.saturating_add(margin)),
-            false => now,
+        let near = |stamp: u64| stamp.clamp(now.saturating_sub(margin), now.saturating_add(margin));
+        let order = change.as_ref().map_or(0, |change| match &change.mutation {
+            Mutation::Prepare(preparation) => near(preparation.priority),
+            // Behind every transaction that may already have an intent.
+            Mutation::Step(step) if matches!(**step, Step::Read { .. }) => hlc::clock_of(wall_ms + 1),
+            Mutation::Step(_) => 0,
+            _ if change.op_id.is_stamped() => near(change.op_id.sequence),
+            _ => now,
         });
         let place = Place { order, serial: self.next_serial(), slot };
-        let queue = self.queues.entry(store_key).or_insert_with(|| {
-            self.notices.push_back((place, QueueEvent::Turn));
-            Queue { waiting: BTreeMap::new(), turn: place }
+        let queue = self.queues.entry(store_key).or_insert_with(|| Queue {
+            waiting: BTreeMap::new(),
+            turn: place,
+            is_parked: true,
+            recheck_at: None,
+            reported: Vec::new(),
         });
+        if mem::take(&mut queue.is_parked) {
+            queue.turn = place;
+            self.notices.push_back((place, QueueEvent::Turn));
+        }
         queue.waiting.insert(place, Queued { change, deadline, is_in_doubt: false });
         place
     }
@@ -169,16 +194,18 @@ impl Registers {
     ) -> Vec<(Place, Decision)> {
         let (mut decisions, mut deferred) = (Vec::new(), 0);
         for (place, queued) in self.queues.get_mut(&store_key).into_iter().flat_map(|queue| &mut queue.waiting) {
-            let decision = queued.change.as_ref().map_or(Some(Decision::Read), |change| {
-                let must_yield = change.waiter().is_some_and(|waiter| self.locks.must_yield(store_key, waiter, now));
-                round.decide(change, must_yield)
-            });
+            let must_yield = |waiter| self.locks.must_yield(store_key, waiter, now);
+            let decision = match &queued.change {
+                Some(change) => round.decide(change, change.waiter().is_some_and(must_yield)),
+                None => Some(round.read()),
+            };
             match decision {
                 Some(decision) => {
                     // A touch is answered like a read, but it has changed the proposal.
                     let is_touch =
                         queued.change.as_ref().is_some_and(|change| matches!(change.mutation, Mutation::Touch));
-                    queued.is_in_doubt |= matches!(decision, Decision::Applied { .. }) || is_touch;
+                    queued.is_in_doubt |=
+                        matches!(decision, Decision::Applied { .. } | Decision::Answered(_)) || is_touch;
                     decisions.push((*place, decision));
                 }
                 None if deferred == DEFERRED_MAX => break,
@@ -186,6 +213,36 @@ impl Registers {
             }
         }
         decisions
+    }
+
+    /// The [obstacles](Round::obstacles) of a round that have not been reported lately.
+    pub(in crate::coordinator) fn new_obstacles(
+        &mut self,
+        store_key: StoreKey,
+        round: &Round,
+        now: Tick,
+    ) -> Vec<AttemptId> {
+        let mut obstacles: Vec<_> = round.obstacles().map(|intent| intent.attempt).collect();
+        if let Some(queue) = self.queues.get_mut(&store_key).filter(|_| !obstacles.is_empty()) {
+            queue.reported.retain(|(_, at)| now.since(*at) < PATIENCE_MS);
+            obstacles.retain(|new| queue.reported.iter().all(|(attempt, _)| attempt != new));
+            queue.reported.extend(obstacles.iter().map(|attempt| (*attempt, now)));
+        }
+        obstacles
+    }
+
+    /// Parks a queue in which nothing can be decided, and returns until when. `None` if it is time for a round anyway.
+    pub(in crate::coordinator) fn park(&mut self, store_key: StoreKey, now: Tick) -> Option<Tick> {
+        let queue = self.queues.get_mut(&store_key)?;
+        let until = queue.recheck_at.take().unwrap_or(now.after(RECHECK_MS));
+        queue.is_parked = now < until;
+        queue.recheck_at = queue.is_parked.then_some(until);
+        queue.recheck_at
+    }
+
+    /// Resumes a parked queue. Returns whether it was parked, and the operation at `place` still has the turn.
+    pub(in crate::coordinator) fn unpark(&mut self, store_key: StoreKey, place: Place) -> bool {
+        self.queues.get_mut(&store_key).is_some_and(|queue| queue.turn == place && mem::take(&mut queue.is_parked))
     }
 
     /// A majority has accepted a round: notifies the operations that it decided, and passes the turn on.
@@ -196,6 +253,7 @@ impl Registers {
         accepted: Accepted,
     ) {
         let (Some(queue), accepted) = (self.queues.get_mut(&store_key), Arc::new(accepted)) else { return };
+        queue.recheck_at = None;
         for (place, decision) in decisions {
             let Some(Queued { change, is_in_doubt, .. }) = queue.waiting.remove(&place) else { continue };
             if let (Some(waiter), Decision::Applied { .. }) = (change.and_then(|change| change.waiter()), &decision) {
@@ -212,7 +270,7 @@ impl Registers {
         let Some(queue) = self.queues.get_mut(&store_key) else { return };
         match queue.waiting.iter().rev().take(CANDIDATES_MAX).max_by_key(|(_, queued)| queued.deadline) {
             Some((place, _)) => {
-                queue.turn = *place;
+                (queue.turn, queue.is_parked) = (*place, false);
                 self.notices.push_back((*place, QueueEvent::Turn));
             }
             None => drop(self.queues.remove(&store_key)),
@@ -275,7 +333,7 @@ mod tests {
         let mut registers = Registers::default();
         let touch = Change { mutation: Mutation::Touch, op_id: OpId::NONE, seen_clock: 0, expires: 1 };
         let places = [Some(touch), None].map(|change| registers.join(KEY, 0, change, 0, Tick(10)));
-        let rules = Rules { wall_ms: 0, lanes_max: 1, is_chosen: true };
+        let rules = Rules { wall_ms: 0, lanes_max: 1, patience_ms: 0, is_chosen: true };
         registers.fill(KEY, &mut Round::new(&Object::new(), Ballot::default().next(1), rules), Tick(0));
         assert_eq!(places.map(|place| registers.leave(KEY, place)), [true, false]);
     }

@@ -6,15 +6,16 @@ use bytes::Bytes;
 
 use super::proposal::{Change, Decision, Expected, Mutation};
 use crate::{
+    bug::{self, Bug},
     coordinator::{
         reads::get::show,
         state::{OperationState, Shared},
     },
     hlc,
     layout::ConflictRule,
-    operation::{Action, ErrorCode, Failure, Outcome, Sibling, StaleStamp, value_hash},
+    operation::{Action, ErrorCode, Failure, Outcome, Sibling, StaleStamp, Step, value_hash},
     token,
-    version::Object,
+    version::{Object, pending::Saved},
 };
 
 /// The outcome to report for a decision. `is_in_doubt` means that an earlier round of this operation has proposed its
@@ -36,9 +37,22 @@ pub(in crate::coordinator) fn outcome(
     let clock = own.map_or(0, |version| version.clock);
     let failure = match decision {
         Decision::Read => {
-            let without_values = !matches!(state.operation.action, Action::Get { without_values: false });
+            let (without_values, backup) = match &state.operation.action {
+                Action::Get { without_values } => (*without_values, None),
+                Action::Step { step, .. } if let Step::Read { without_values, backup } = **step => {
+                    (without_values, backup)
+                }
+                _ => (true, None),
+            };
+            if let Some(saved) = backup.and_then(|id| value.saved_for(id))
+                && !bug::is_on(Bug::TxnBackupIgnoresSaved)
+            {
+                return show_saved(saved);
+            }
             return show(value, ConflictRule::Strong, hlc::clock_of(wall_ms), without_values, context());
         }
+        Decision::Answered(answer) => return (*answer).into(),
+        Decision::Blocked => Failure::new(ErrorCode::Unavailable, "a transaction has reserved the key; try again"),
         Decision::Applied { sum: None } => {
             let is_grant = own.is_some() && change.and_then(Change::waiter).is_some();
             let clock = if is_grant { shared.role.lock_token(clock) } else { clock };
@@ -71,6 +85,13 @@ pub(in crate::coordinator) fn outcome(
         Decision::Refused(None) => Failure { retryable: false, ..uncertain() },
     };
     Outcome::Failed(failure)
+}
+
+fn show_saved(&Saved { clock, expires, ref value, .. }: &Saved) -> Outcome {
+    let context = Bytes::new();
+    let Some(value) = value.clone() else { return Outcome::NotFound { context } };
+    let sibling = Sibling { value_bytes: value.len() as u32, hash: value_hash(&value), value, clock, expires };
+    Outcome::Found { siblings: vec![sibling], context }
 }
 
 /// The error for a write that needs a new stamp. A retry with the same operation ID would be rejected again.

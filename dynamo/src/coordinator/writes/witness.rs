@@ -196,7 +196,9 @@ impl WitnessRead {
             | Action::PutIfAbsent { .. }
             | Action::Increment { .. }
             | Action::Update { .. }
-            | Action::Touch { .. } => return false,
+            | Action::Touch { .. }
+            | Action::Commit { .. }
+            | Action::Step { .. } => return false,
         };
         object.versions.iter().any(|version| (version.op_id, version.clock) == (*op_id, *clock))
             || object.recognise(op_id, &content) == DuplicateCheck::Overwritten

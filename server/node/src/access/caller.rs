@@ -286,6 +286,11 @@ impl Caller {
             }
             // An increment returns the number, and a touch what a read without values does.
             Action::Increment { .. } | Action::Touch { .. } => check(Role::Read).and_then(|()| check(Role::Write)),
+            Action::Commit { .. } | Action::Step { .. } => operation
+                .action
+                .parts()
+                .iter()
+                .try_for_each(|part| self.check_operation(snapshot, &part.as_operation())),
         }
     }
 

@@ -92,28 +92,35 @@ impl Access {
         if !snapshot.limits_storage {
             return;
         }
-        let layout = known.layout();
+        let refusal = |operation: &Operation| self.write_refusal(&snapshot, operation, known, reaping);
         for operation in operations {
-            if let Ok(Operation { address, action, .. }) = operation.as_deref()
-                && action.is_write()
-            {
-                let name = String::from_utf8_lossy(address.bucket_name());
-                if let Some(refusal) = super::storage::lock_refusal(&snapshot.table, &name, action) {
-                    *operation = Err(refusal);
-                    continue;
-                }
-                let partition = layout.partition(&address.store_key.id());
-                if layout.owners(partition).any(|owner| Some(owner) == known.me)
-                    && let Some(Refusal { failure, only_new_keys }) =
-                        self.full_buckets.refusals.get(&name, || self.refusal(&snapshot, &name, reaping))
-                    && !(snapshot.table.bucket_storage(&name).evicts && deletes_version(action))
-                    && (!(only_new_keys || adds_nothing(action))
-                        || self.is_absent(address.store_key, layout.view(partition)))
-                {
-                    *operation = Err(failure);
-                }
-            }
+            let Ok(command) = operation else { continue };
+            let refused = match command.action.is_transactional() {
+                true => command.action.parts().iter().find_map(|part| refusal(&part.as_operation())),
+                false => refusal(command),
+            };
+            refused.into_iter().for_each(|failure| *operation = Err(failure));
         }
+    }
+
+    fn write_refusal(
+        &self,
+        snapshot: &Snapshot,
+        Operation { address, action, .. }: &Operation,
+        known: &RingSnapshot,
+        reaping: &ReapState,
+    ) -> Option<Failure> {
+        let name = action.is_write().then(|| String::from_utf8_lossy(address.bucket_name()))?;
+        if let Some(refusal) = super::storage::lock_refusal(&snapshot.table, &name, action) {
+            return Some(refusal);
+        }
+        let (layout, partition) = (known.layout(), known.layout().partition(&address.store_key.id()));
+        layout.owners(partition).find(|owner| Some(*owner) == known.me)?;
+        let Refusal { failure, only_new_keys } =
+            self.full_buckets.refusals.get(&name, || self.refusal(snapshot, &name, reaping))?;
+        let is_refused = !(snapshot.table.bucket_storage(&name).evicts && deletes_version(action))
+            && (!(only_new_keys || adds_nothing(action)) || self.is_absent(address.store_key, layout.view(partition)));
+        is_refused.then_some(failure)
     }
 
     /// Whether this node certainly has no record of a key. A damaged record can still be deleted.
@@ -248,7 +255,8 @@ impl<T: Clone> Recent<T> {
 fn adds_nothing(action: &Action) -> bool {
     match action {
         Action::Update { changes, .. } => Update::decode(changes).is_some_and(|update| update.only_removes()),
-        Action::Delete { .. } | Action::Touch { .. } => true,
+        // The parts of a transaction are judged one by one.
+        Action::Delete { .. } | Action::Touch { .. } | Action::Commit { .. } | Action::Step { .. } => true,
         Action::Get { .. } | Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } => false,
     }
 }

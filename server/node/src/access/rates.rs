@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dynamo::{
     access::{AccessTable, Limits},
     command::Command,
-    operation::{ErrorCode, Failure, Operation},
+    operation::{Address, ErrorCode, Failure, Operation},
 };
 use parking_lot::Mutex;
 use schema::convert::operation_bytes;
@@ -44,21 +44,23 @@ impl Rates {
     ) -> Result<(), Failure> {
         let now = Instant::now();
         let limits = table.user(user).map_or_else(Limits::default, |user| user.limits);
-        self.charge(Subject::User(user.to_owned()), &limits, (operations.len() as u64, bytes), now)?;
+        let count = operations.iter().map(|one| one.as_ref().map_or(1, |one| uses(one).count() as u64)).sum();
+        self.charge(Subject::User(user.to_owned()), &limits, (count, bytes), now)?;
         if table.limited_buckets().next().is_none() {
             return Ok(());
         }
         let mut buckets: HashMap<Bytes, (u64, u64)> = HashMap::new();
-        for operation @ Operation { address, .. } in operations.iter().flatten().map(|command| &command.operation) {
+        for (address, used) in operations.iter().flatten().flat_map(|command| uses(command)) {
             let (count, bytes) = buckets.entry(address.bucket.slice_ref(address.bucket_name())).or_default();
-            (*count, *bytes) = (*count + 1, *bytes + operation_bytes(operation) as u64);
+            (*count, *bytes) = (*count + 1, *bytes + used as u64);
         }
         for (bucket, used) in buckets {
             let name = String::from_utf8_lossy(&bucket).into_owned();
             let limits = table.bucket_limits(&name);
             if let Err(failure) = self.charge(Subject::Bucket(name), &limits, used, now) {
-                let is_refused =
-                    |one: &&mut Result<Command, Failure>| matches!(one, Ok(one) if one.address.bucket_name() == bucket);
+                let is_refused = |one: &&mut Result<Command, Failure>| {
+                    one.as_ref().is_ok_and(|one| uses(one).any(|(address, _)| address.bucket_name() == bucket))
+                };
                 operations.iter_mut().filter(is_refused).for_each(|one| *one = Err(failure.clone()));
             }
         }
@@ -124,6 +126,13 @@ impl Balance {
         let seconds = wait(self.operations, f64::from(limits.operations)).max(wait(self.bytes, limits.bytes as f64));
         is_exhausted.then_some((seconds * 1e3).ceil().max(1.0) as u32)
     }
+}
+
+/// The keys that an operation is charged for, with their bytes. Each key of a transaction counts as an operation.
+fn uses(operation: &Operation) -> impl Iterator<Item = (&Address, usize)> {
+    let parts = operation.action.parts();
+    let own = parts.is_empty().then(|| (&operation.address, operation_bytes(operation)));
+    own.into_iter().chain(parts.iter().map(|part| (&part.address, part.bytes())))
 }
 
 fn exhausted(subject: &Subject, retry_after_ms: u32) -> Failure {

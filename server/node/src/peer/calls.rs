@@ -160,7 +160,7 @@ fn call_span(driver: &impl LinkOwner, to: NodeIndex, kind: CallKind, trace: Trac
     let name = match kind {
         CallKind::Read => "ask a replica to read",
         CallKind::Write | CallKind::SingleWrite => "ask a replica to write",
-        CallKind::ForwardedRead | CallKind::ForwardedWrite => "forward to an owner",
+        CallKind::Forwarded(_) => "forward to an owner",
     };
     let mut span = driver.connector().traces.within(trace, Kind::Client, name)?;
     let peer = driver.ring_snapshot().layout().member(to).map(|member| member.name.clone());
@@ -246,7 +246,7 @@ async fn wait<R>(
                 answer_within(call_timeout.saturating_sub(ping_timeout), reply.as_mut()).await
             }
             // A slow answer of a coordinator indicates nothing about its node, because it waits for other nodes itself.
-            CallKind::ForwardedRead | CallKind::ForwardedWrite => {
+            CallKind::Forwarded(_) => {
                 let left_ms = deadline.since(driver.now()) + FORWARD_SLACK_MS;
                 tokio::select! {
                     answer = answer_within(Duration::from_millis(left_ms), reply.as_mut()) => answer,
@@ -256,7 +256,7 @@ async fn wait<R>(
         };
     }
     let is_write = kind.is_write();
-    if answer.is_none() && !matches!(kind, CallKind::ForwardedRead | CallKind::ForwardedWrite) {
+    if answer.is_none() && !matches!(kind, CallKind::Forwarded(_)) {
         is_late = true;
         driver.change_peer(to, |now, links| links.record_progress(now, to, CallProgress::Overdue { is_write }));
         answer = answer_within(CALL_TIMEOUT.saturating_sub(began.elapsed()), reply).await;
@@ -267,7 +267,7 @@ async fn wait<R>(
             CallKind::Read | CallKind::Write | CallKind::SingleWrite => {
                 CallProgress::Answered { round_trip, is_late, is_write }
             }
-            CallKind::ForwardedRead | CallKind::ForwardedWrite => CallProgress::MessageReceived,
+            CallKind::Forwarded(_) => CallProgress::MessageReceived,
         };
         driver.gauge(to).answered_after(round_trip);
         driver.change_peer(to, |now, links| links.record_progress(now, to, progress));

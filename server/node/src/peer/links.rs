@@ -17,9 +17,11 @@ use dynamo::{
     coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
     ident::NodeId,
     layout::{MemberState, NodeIndex},
+    operation::{Action, Step},
     peer_health::{Breaker, BreakerState, DisconnectReason, Settings},
     replica::{ReplicaAction, ReplicaRequest},
     tick::Tick,
+    transaction::AttemptId,
 };
 use schema::{
     convert::{TraceContext, operation_bytes, peer_operation_bytes},
@@ -80,9 +82,8 @@ struct Link {
     writes: Outbox<Ask>,
     /// Writes of clients that wait for each of them, which must not wait for those of others.
     single_writes: Outbox<Ask>,
-    /// Operations for the node's coordinator, apart for the same reason.
-    forwarded_reads: Outbox<Forward>,
-    forwarded_writes: Outbox<Forward>,
+    /// Operations for the node's coordinator, by [`ForwardKind`].
+    forwards: [Outbox<Forward>; ForwardKind::ALL.len()],
     state: PeerLinkState,
     connection: Weak<PeerConnection>,
     calls_in_flight: usize,
@@ -121,15 +122,52 @@ pub(crate) enum CallKind {
     Write,
     /// Like `Write`, for clients that wait for each write before they send the next.
     SingleWrite,
-    /// Forwarded reads for a coordinator.
-    ForwardedRead,
-    ForwardedWrite,
+    /// Operations for a coordinator.
+    Forwarded(ForwardKind),
+}
+
+/// Each kind has a queue of its own, because a call is answered when all of its operations have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ForwardKind {
+    Read,
+    Write,
+    /// The steps of transactions that never wait for intents. All other kinds may be waiting for these.
+    Step,
+    /// Prepares, which may also be waiting for those of other attempts.
+    Prepare,
+}
+
+impl ForwardKind {
+    const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Step, Self::Prepare];
+
+    fn of(action: &Action) -> Self {
+        match action {
+            Action::Step { step, .. } => match **step {
+                Step::Prepare { .. } => Self::Prepare,
+                Step::Read { .. } => Self::Write,
+                Step::Record(_) | Step::Resolve { .. } | Step::Release(_) | Step::Backups(_) => Self::Step,
+            },
+            _ if action.is_write() => Self::Write,
+            _ => Self::Read,
+        }
+    }
+
+    fn outbox(self, bytes_max: usize) -> Outbox<Forward> {
+        fn attempt((_, command): &Forward) -> Option<AttemptId> {
+            let Action::Step { step, .. } = &command.action else { return None };
+            if let Step::Prepare { attempt, .. } = **step { Some(attempt) } else { None }
+        }
+        match self {
+            Self::Prepare => Outbox::separating(bytes_max, |one, other| attempt(one) == attempt(other)),
+            Self::Read | Self::Write | Self::Step => Outbox::new(bytes_max),
+        }
+    }
 }
 
 /// A call that is about to be sent.
 pub(crate) enum OutgoingCall {
     Asks(ReplicaCall),
-    /// Operations for the node's coordinator, either reads or writes.
+    /// Operations for the node's coordinator, all of one kind.
     Forwards(CallKind, NodeIndex, Rc<DirectMethod>, OutgoingBatch<Forward>),
 }
 
@@ -315,8 +353,7 @@ impl Links {
 
     fn queue_forward(&mut self, to: NodeIndex, waiting: Waiting<Forward>) {
         let Some(link) = self.use_link(to) else { return self.forward_unsent(&waiting.item) };
-        let is_write = waiting.item.1.action.is_write();
-        let outbox = if is_write { &mut link.forwarded_writes } else { &mut link.forwarded_reads };
+        let outbox = &mut link.forwards[ForwardKind::of(&waiting.item.1.action) as usize];
         if let Err(item) = outbox.push(waiting, Urgency::Awaited) {
             self.forward_unsent(&item);
         }
@@ -353,11 +390,7 @@ impl Links {
                     departures.push(OutgoingCall::Asks(ReplicaCall { kind, to, process, execute, batch }));
                 }
             }
-            let forwards = [
-                (CallKind::ForwardedRead, &mut link.forwarded_reads),
-                (CallKind::ForwardedWrite, &mut link.forwarded_writes),
-            ];
-            for (kind, outbox) in forwards {
+            for (kind, outbox) in ForwardKind::ALL.map(CallKind::Forwarded).into_iter().zip(&mut link.forwards) {
                 while let Some(departure) = outbox.next_call(now, &mut late_forwards) {
                     link.calls_in_flight += 1;
                     departures.push(OutgoingCall::Forwards(kind, to, Rc::clone(kv_execute), departure));
@@ -450,8 +483,7 @@ impl Links {
         let link = self.link(node);
         link.calls_in_flight = link.calls_in_flight.saturating_sub(1);
         match kind {
-            CallKind::ForwardedRead => link.forwarded_reads.arrived(),
-            CallKind::ForwardedWrite => link.forwarded_writes.arrived(),
+            CallKind::Forwarded(kind) => link.forwards[kind as usize].arrived(),
             CallKind::Read | CallKind::Write | CallKind::SingleWrite => link.asks(kind).arrived(),
         }
         self.ready.push(node);
@@ -466,8 +498,7 @@ impl Links {
     pub(super) fn set_distance(&mut self, node: NodeIndex, distance_ms: u32) {
         let link = self.link(node);
         if link.distance_ms.replace(distance_ms) != Some(distance_ms) {
-            link.forwarded_reads.is_distant = distance_ms > 0;
-            link.forwarded_writes.is_distant = distance_ms > 0;
+            link.forwards.iter_mut().for_each(|outbox| outbox.is_distant = distance_ms > 0);
             for outbox in [&mut link.reads, &mut link.writes, &mut link.single_writes] {
                 outbox.is_distant = distance_ms > 0;
             }
@@ -600,7 +631,7 @@ impl Links {
         } else {
             let writes = link.single_writes.give_up().chain(link.writes.give_up());
             let asks: Vec<_> = link.reads.give_up().chain(writes).collect();
-            let forwards: Vec<_> = link.forwarded_reads.give_up().chain(link.forwarded_writes.give_up()).collect();
+            let forwards: Vec<_> = link.forwards.iter_mut().flat_map(Outbox::give_up).collect();
             asks.into_iter().for_each(|item| self.ask_unsent(item));
             forwards.iter().for_each(|item| self.forward_unsent(item));
         }
@@ -663,8 +694,7 @@ impl Link {
             reads: Outbox::new(outbox_bytes),
             writes: Outbox::new(outbox_bytes),
             single_writes: Outbox::new(outbox_bytes),
-            forwarded_reads: Outbox::new(outbox_bytes),
-            forwarded_writes: Outbox::new(outbox_bytes),
+            forwards: ForwardKind::ALL.map(|kind| kind.outbox(outbox_bytes)),
             state: if node.is_some() { PeerLinkState::Opening } else { PeerLinkState::Down },
             connection: Weak::new(),
             calls_in_flight: 0,
@@ -686,7 +716,7 @@ impl Link {
         match kind {
             CallKind::SingleWrite => &mut self.single_writes,
             CallKind::Write => &mut self.writes,
-            CallKind::Read | CallKind::ForwardedRead | CallKind::ForwardedWrite => &mut self.reads,
+            CallKind::Read | CallKind::Forwarded(_) => &mut self.reads,
         }
     }
 

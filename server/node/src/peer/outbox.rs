@@ -12,8 +12,11 @@ use schema::convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, TraceContext};
 const CALLS_IN_FLIGHT_MAX: usize = 4;
 
 /// Maximum number of calls in flight to a distant peer, where waiting for a call to return would add a round trip. A
-/// peer's five queues together stay below the 256 concurrent calls that a connection allows.
+/// connection allows 256 concurrent calls, so five busy queues stay below that.
 const DISTANT_CALLS_IN_FLIGHT_MAX: usize = 50;
+
+/// Maximum number of calls in flight from a queue whose operations may wait for each other.
+const SEPARATE_CALLS_IN_FLIGHT_MAX: usize = 160;
 
 /// Maximum size of each call beyond `CALLS_IN_FLIGHT_MAX`. Together, these calls are smaller than one full batch.
 const DISTANT_CALL_BYTES_MAX: usize = 64 << 10;
@@ -48,6 +51,8 @@ pub(crate) struct Outbox<T> {
     bytes_max: usize,
     in_flight: usize,
     pub(crate) is_distant: bool,
+    /// Whether two operations may share a call, if not all may.
+    belong_together: Option<fn(&T, &T) -> bool>,
     /// Number of operations at the front of the queue that were already queued when [`Outbox::flag_queued`] was called.
     flagged: usize,
 }
@@ -83,8 +88,15 @@ impl<T> Outbox<T> {
             bytes_max: bytes_max.min(WAITING_BYTES_MAX),
             in_flight: 0,
             is_distant: false,
+            belong_together: None,
             flagged: 0,
         }
+    }
+
+    /// A queue for operations that may wait for each other's replies. A call is answered when all of its operations
+    /// have ended, so only those that belong together share one.
+    pub(crate) fn separating(bytes_max: usize, belong_together: fn(&T, &T) -> bool) -> Self {
+        Self { belong_together: Some(belong_together), ..Self::new(bytes_max) }
     }
 
     /// Adds an operation, or returns it if the queue is full.
@@ -107,7 +119,11 @@ impl<T> Outbox<T> {
     /// go to `expired`. [`Outbox::arrived`] must follow when the call has ended, with or without an answer.
     pub(crate) fn next_call(&mut self, now: Tick, expired: &mut Vec<T>) -> Option<OutgoingBatch<T>> {
         let is_widened = self.is_distant && self.bytes <= DISTANT_CALL_BYTES_MAX;
-        let calls_max = if is_widened { DISTANT_CALLS_IN_FLIGHT_MAX } else { CALLS_IN_FLIGHT_MAX };
+        let calls_max = match self.belong_together {
+            Some(_) => SEPARATE_CALLS_IN_FLIGHT_MAX,
+            None if is_widened => DISTANT_CALLS_IN_FLIGHT_MAX,
+            None => CALLS_IN_FLIGHT_MAX,
+        };
         if self.in_flight >= calls_max || self.waiting.is_empty() {
             return None;
         }
@@ -117,9 +133,13 @@ impl<T> Outbox<T> {
         let mut departure = OutgoingBatch { items, deadline: now, trace: None };
         let mut bytes = 0;
         while let Some(first) = self.waiting.front() {
+            let is_apart = first.trace != departure.trace
+                || self
+                    .belong_together
+                    .zip(departure.items.last())
+                    .is_some_and(|(test, last)| !test(last, &first.item));
             let is_full = departure.items.len() >= BATCH_OPERATIONS_MAX
-                || ((bytes + first.bytes > BATCH_BYTES_MAX || !is_last && first.trace != departure.trace)
-                    && !departure.items.is_empty());
+                || ((bytes + first.bytes > BATCH_BYTES_MAX || !is_last && is_apart) && !departure.items.is_empty());
             if is_full {
                 break;
             }

@@ -22,6 +22,7 @@ mod regions;
 mod shared;
 mod slow;
 mod traced;
+mod transactions;
 
 use std::{
     cell::{Cell, Ref, RefCell},
@@ -33,7 +34,7 @@ use std::{
 
 use dynamo::{
     command::Command,
-    coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
+    coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId, TransactionWork},
     layout::{NodeIndex, View},
     operation::{Address, ErrorCode, Failure, Outcome, Reply},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
@@ -44,7 +45,7 @@ use schema::convert::{TraceContext, refusal};
 use store::{Completion, CompletionQueue, Flow, HintSubmission, Progress, Rejected, Submission};
 
 pub(crate) use self::clocks::sets_ttl;
-pub use self::counting::RangeRead;
+pub use self::{counting::RangeRead, transactions::TransactionHost};
 use self::{
     local_gets::LocalGets,
     slow::{LateAnswer, SlowLog},
@@ -145,6 +146,7 @@ pub struct Driver {
     alarm: Alarm,
     busy_poll: BusyPoll,
     sharing: Sharing,
+    transactions: control::transactions::Shared,
 }
 
 /// The state that changes while effects are executed.
@@ -153,6 +155,8 @@ struct State {
     /// The term of the role that the coordinator was last given.
     role_version: u64,
     region_work: Vec<RegionWork>,
+    transaction_work: Vec<TransactionWork>,
+    steps: Vec<transactions::QueuedStep>,
     clients: PendingCalls<Reply, Client>,
     links: Links,
     /// Local reads of this round: their calls, and their operations.
@@ -218,6 +222,8 @@ impl Driver {
             coordinator: Coordinator::new(config),
             role_version: 0,
             region_work: Vec::new(),
+            transaction_work: Vec::new(),
+            steps: Vec::new(),
             clients: PendingCalls::new(),
             links: Links::new(&node.connector, number, &known),
             reads: (Vec::new(), Vec::new()),
@@ -245,6 +251,7 @@ impl Driver {
             slow_log: SlowLog::new(),
             disk_told_ms: Cell::new(0),
             alarm: Alarm::default(),
+            transactions: Default::default(),
         });
         driver.change_links(|_, links| links.follow(&known));
         driver.expect_versions(&known);
@@ -366,45 +373,59 @@ impl Driver {
         call: PendingCallId,
         first: usize,
         operations: impl IntoIterator<Item = Result<Command, Failure>>,
-        terms @ CallOptions { hops, deadline, is_unrouted, .. }: CallOptions,
+        terms: CallOptions,
     ) {
-        let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
         let mut for_others = proposers::ForOthers::new();
         self.advance(|now, state, effects| {
-            state.coordinator.set_custody(self.node.membership.custody());
-            self.report_disk_wait(state);
-            if let Some(client) = state.clients.companion(call.ticket(first)) {
-                client.started = Some(now);
-                if client.write_call.is_some() {
-                    state.coordinator.note_short_stall(self.node.stalls.note_write(now));
-                }
-            }
-            state.flow = state.admitted(call.ticket(first)).map(Admitted::flow).unwrap_or_default();
-            state.coordinator.set_pipelined(state.flow.in_flight > 1);
-            for (at, operation) in (first..).zip(operations) {
-                let ticket = call.ticket(at);
-                let operation = operation.and_then(|operation| self.enabled(operation));
-                let proposer =
-                    operation.as_ref().ok().and_then(|operation| self.other_proposer(operation, known.layout()));
-                match (operation, proposer) {
-                    (Ok(operation), Some(worker)) => {
-                        let (tickets, operations) = for_others.entry(worker).or_default();
-                        tickets.push(ticket);
-                        operations.push(operation);
-                    }
-                    (Ok(operation), None) => {
-                        let request = RequestId(ticket.0);
-                        let input = match is_unrouted {
-                            true => Input::Unrouted { request, operation, deadline, now_wall_ms },
-                            false => Input::Client { request, operation, hops, deadline, now_wall_ms },
-                        };
-                        state.coordinator.step(now, input, effects);
-                    }
-                    (Err(failure), _) => self.reply(state, ticket, refusal(failure)),
-                }
-            }
+            for_others = self.step_operations(now, state, effects, (call, first), operations, terms);
         });
         self.send_to_proposers(for_others, terms);
+    }
+
+    /// Passes operations to the coordinator, and returns those that other workers must execute.
+    fn step_operations(
+        &self,
+        now: Tick,
+        state: &mut State,
+        effects: &mut Vec<Effect>,
+        (call, first): (PendingCallId, usize),
+        operations: impl IntoIterator<Item = Result<Command, Failure>>,
+        CallOptions { hops, deadline, is_unrouted, .. }: CallOptions,
+    ) -> proposers::ForOthers {
+        let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
+        let mut for_others = proposers::ForOthers::new();
+        state.coordinator.set_custody(self.node.membership.custody());
+        self.report_disk_wait(state);
+        if let Some(client) = state.clients.companion(call.ticket(first)) {
+            client.started = Some(now);
+            if client.write_call.is_some() {
+                state.coordinator.note_short_stall(self.node.stalls.note_write(now));
+            }
+        }
+        state.flow = state.admitted(call.ticket(first)).map(Admitted::flow).unwrap_or_default();
+        state.coordinator.set_pipelined(state.flow.in_flight > 1);
+        for (at, operation) in (first..).zip(operations) {
+            let ticket = call.ticket(at);
+            let operation = operation.and_then(|operation| self.enabled(operation));
+            let proposer = operation.as_ref().ok().and_then(|operation| self.other_proposer(operation, known.layout()));
+            match (operation, proposer) {
+                (Ok(operation), Some(worker)) => {
+                    let (tickets, operations) = for_others.entry(worker).or_default();
+                    tickets.push(ticket);
+                    operations.push(operation);
+                }
+                (Ok(operation), None) => {
+                    let request = RequestId(ticket.0);
+                    let input = match is_unrouted {
+                        true => Input::Unrouted { request, operation, deadline, now_wall_ms },
+                        false => Input::Client { request, operation, hops, deadline, now_wall_ms },
+                    };
+                    state.coordinator.step(now, input, effects);
+                }
+                (Err(failure), _) => self.reply(state, ticket, refusal(failure)),
+            }
+        }
+        for_others
     }
 
     /// Receives the results of local writes, forever.
@@ -484,6 +505,7 @@ impl Driver {
             if !state.region_work.is_empty() {
                 self.pass_to_regions(&mut state.region_work);
             }
+            self.spawn_transactions(&mut state.transaction_work);
             self.publish(&state.coordinator);
             self.alarm.update(state.coordinator.next_deadline());
         }
@@ -539,6 +561,7 @@ impl Driver {
                     state.links.forward(to, call, *operation, (deadline, trace));
                 }
                 Effect::Regions(work) => state.region_work.push(work),
+                Effect::Transactions(work) => state.transaction_work.push(work),
                 Effect::FetchLayout { epoch } => self.node.membership.fetch_layout(epoch, None),
                 Effect::Reply { request, reply } => self.reply(state, Ticket(request.0), reply),
             }

@@ -6,7 +6,8 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use dynamo::{
     command::Command,
-    operation::{Failure, Reply},
+    ident::idempotency::IdempotencyKey,
+    operation::{Action, Address, ErrorCode, Failure, Operation, Reply},
 };
 use schema::convert::{found_bytes, operation_bytes};
 
@@ -44,9 +45,11 @@ impl Intake {
         let mut operations = decode(self.driver.node.config.value_bytes_max as usize)?;
         let buckets = match &self.caller {
             Some(caller) => {
-                for Command { operation, .. } in operations.iter_mut().flatten() {
-                    if let Some(key) = operation.action.idempotency_key() {
-                        operation.action.set_idempotency_key(key.of_user(caller.user()));
+                for operation in &mut operations {
+                    if let Ok(command) = operation
+                        && let Err(failure) = scope_to_user(&mut command.operation, caller.user())
+                    {
+                        *operation = Err(failure);
                     }
                 }
                 caller.admit(&mut operations)?
@@ -90,4 +93,23 @@ impl Intake {
             caller.note_read(buckets, replies.iter().map(|reply| found_bytes(reply) as u64));
         }
     }
+}
+
+/// Keeps a client's operation from affecting the requests of other users.
+fn scope_to_user(Operation { address, action, .. }: &mut Operation, user: &str) -> Result<(), Failure> {
+    match action {
+        Action::Commit { transaction, .. } => {
+            // Without an idempotency key, the record's key is random. It must still not be one of another user's.
+            let key = IdempotencyKey(address.key[..].try_into().unwrap_or_default());
+            let mut key = if transaction.has_idempotency_key { key.of_user(user).0 } else { key.0 };
+            key[0] = key[0] & !1 | u8::from(transaction.has_idempotency_key);
+            *address = Address::reserved(&key);
+        }
+        _ if action.is_transactional() || address.is_reserved() => {
+            let message = "only nodes may access the records of transactions; nothing was done";
+            return Err(Failure::new(ErrorCode::Forbidden, message));
+        }
+        _ => action.idempotency_key().into_iter().for_each(|key| action.set_idempotency_key(key.of_user(user))),
+    }
+    Ok(())
 }

@@ -60,6 +60,8 @@ pub enum Kind {
     Scan,
     Watch,
     Feed,
+    /// A transaction. Its steps are not counted.
+    Commit,
 }
 
 /// The properties of an operation that metrics record.
@@ -94,8 +96,17 @@ pub struct OperationMetrics {
 }
 
 impl Kind {
-    const ALL: [Self; 8] =
-        [Self::Get, Self::Put, Self::Delete, Self::List, Self::Ranking, Self::Scan, Self::Watch, Self::Feed];
+    const ALL: [Self; 9] = [
+        Self::Get,
+        Self::Put,
+        Self::Delete,
+        Self::List,
+        Self::Ranking,
+        Self::Scan,
+        Self::Watch,
+        Self::Feed,
+        Self::Commit,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -107,6 +118,7 @@ impl Kind {
             Self::Scan => "scan",
             Self::Watch => "watch",
             Self::Feed => "feed",
+            Self::Commit => "commit",
         }
     }
 
@@ -117,7 +129,7 @@ impl Kind {
 
     /// The level of a request that names none.
     fn default_level(self) -> usize {
-        if matches!(self, Self::Get | Self::Put | Self::Delete) { 0 } else { REPLICA_LEVEL.into() }
+        if matches!(self, Self::Get | Self::Put | Self::Delete | Self::Commit) { 0 } else { REPLICA_LEVEL.into() }
     }
 }
 
@@ -134,6 +146,7 @@ impl Asked {
                 Kind::Put
             }
             Action::Delete { .. } => Kind::Delete,
+            Action::Commit { .. } | Action::Step { .. } => Kind::Commit,
         };
         let level = match operation.consistency.level {
             _ if operation.consistency.is_atomic() => 5,

@@ -107,6 +107,8 @@ pub(super) fn uses_record(operation: &Command, layout: &Layout) -> bool {
         | Action::Increment { .. }
         | Action::Touch { .. }
         | Action::Update { .. } => true,
+        // Those that hold the reservations may be waiting for it.
+        Action::Commit { .. } | Action::Step { .. } => false,
     }
 }
 

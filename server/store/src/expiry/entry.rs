@@ -31,6 +31,10 @@ pub(crate) enum Kind {
     /// A value that may be hidden or has pins (deduplication entries for retried writes), or a strongly consistent key
     /// with an open Paxos promise.
     Other,
+    /// The record of a transaction that is not finished.
+    Unfinished,
+    /// A strong key with values that were saved for backups.
+    Saved,
 }
 
 /// The decoded key of an entry. It sorts like the encoded key.
@@ -50,11 +54,13 @@ pub(crate) struct Entry {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 3] = [Self::Tombstone, Self::Expiring, Self::Other];
+    pub(crate) const ALL: [Self; 5] = [Self::Tombstone, Self::Expiring, Self::Other, Self::Unfinished, Self::Saved];
 
     pub(crate) fn swept_for(purpose: Purpose) -> &'static [Self] {
         match purpose {
-            Purpose::Remove => &Self::ALL,
+            Purpose::Remove => &[Self::Tombstone, Self::Expiring, Self::Other],
+            Purpose::Finish => &[Self::Unfinished],
+            Purpose::Release => &[Self::Saved],
             Purpose::Strip | Purpose::StripStrong => &[Self::Expiring, Self::Other],
             Purpose::Settle => &[Self::Other],
         }
@@ -91,6 +97,10 @@ impl Location {
 impl Entry {
     /// `None` if no sweep will select the record, which is not verified.
     pub(crate) fn of(store_key: StoreKey, bytes: &[u8]) -> Option<Self> {
+        if let Some((purpose, due)) = Purpose::of_transactions(bytes) {
+            let location = Location { kind: Kind::swept_for(purpose)[0], slot: slot_of(due), store_key };
+            return Some(Self { location, due, purposes: flag(purpose) });
+        }
         let due = record::due_since(bytes)?;
         let (has_value, is_settled) = (!record::outline(bytes)?.1, record::is_settled(bytes));
         let mut purposes = flag(Purpose::Remove);
@@ -113,6 +123,9 @@ impl Entry {
     /// The entry as a sweep sees it, which decodes the record and knows the conflict rules. A counter is never stripped,
     /// for example, and concurrent versions that show a value are not due until one expires.
     pub(crate) fn refined(mut self, filter: &Filter, bytes: &[u8]) -> Option<Self> {
+        if matches!(self.location.kind, Kind::Unfinished | Kind::Saved) {
+            return Some(self);
+        }
         let store_key = self.location.store_key;
         for purpose in [Purpose::Strip, Purpose::StripStrong, Purpose::Settle] {
             let ever = Filter::new(Scope::All, Horizon { expired: u64::MAX, written: u64::MAX }, purpose);
@@ -150,5 +163,7 @@ fn flag(purpose: Purpose) -> u8 {
         Purpose::Strip => 2,
         Purpose::StripStrong => 4,
         Purpose::Settle => 8,
+        Purpose::Finish => 16,
+        Purpose::Release => 32,
     }
 }

@@ -16,10 +16,14 @@ use dynamo::{
     crdt::update::Update,
     feed::log::is_logged,
     hlc,
+    ident::RECORDS_BUCKET,
     merkle::NODE_BYTES,
     record::{self, Record},
     replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, SOFT_PERCENT, Write, WriteOperation},
-    version::Content,
+    version::{
+        Content, Version,
+        pending::{Effect, Intent},
+    },
 };
 
 use super::{
@@ -344,6 +348,21 @@ fn writes_of(operation: &WriteOperation) -> u64 {
     }
 }
 
+/// A promise or a delete has no value. An old value must be accepted again before it can be read or freed, if no
+/// majority has voted for it. A transaction is refused when it prepares a value, and must be able to end after that.
+fn is_vote_admitted(pressure: Pressure, Record { bucket, object, .. }: &Record) -> bool {
+    let (ballot, now) = (object.ballot(), hlc::clock_of(crate::wall_clock::wall_ms()));
+    let is_new_value =
+        |it: &Intent| it.token == ballot.token() && matches!(it.effect, Effect::Put { .. } | Effect::Add { .. });
+    let is_admitted = |version: &Version| match (bucket == RECORDS_BUCKET, version.dot == ballot.dot()) {
+        // Only the step that begins an attempt has an operation ID.
+        (true, is_new) => pressure == Pressure::Soft || !is_new || version.op_id.is_none(),
+        (false, true) => version.op_id.is_of_transaction(),
+        (false, false) => pressure == Pressure::Soft || version.is_expired(now),
+    };
+    !object.pending().is_some_and(|pending| pending.intents.iter().any(is_new_value)) && object.live().all(is_admitted)
+}
+
 /// Whether an operation is allowed at a pressure. Deletes always are, because they free space, and so are
 /// updates that only remove.
 fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
@@ -365,16 +384,8 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
             }
         },
         (Pressure::Soft, WriteOperation::Merge { .. } | WriteOperation::Import { .. }) => true,
-        // A promise or a delete has no value. An old value must be accepted again before it can be read or freed, if
-        // no majority has voted for it.
         (_, WriteOperation::Vote { store_key, record, .. }) => {
-            record::decode(store_key, record).is_ok_and(|Record { object, .. }| {
-                object.live().all(|version| {
-                    version.dot != object.ballot().dot()
-                        && (pressure == Pressure::Soft
-                            || version.is_expired(hlc::clock_of(crate::wall_clock::wall_ms())))
-                })
-            })
+            record::decode(store_key, record).is_ok_and(|record| is_vote_admitted(pressure, &record))
         }
         // A delete, also of a counter, set or map. The copy of a partial removal can't be distinguished from that of an
         // addition.

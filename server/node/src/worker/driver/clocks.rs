@@ -9,6 +9,7 @@ use dynamo::{
     hlc,
     operation::{Action, Consistency, ErrorCode, Failure, Operation, Outcome, Reply},
 };
+use schema::convert::BATCH_OPERATIONS_MAX;
 use tokio::{task::spawn_local, time::timeout_at};
 
 use super::{CallOptions, Client, Driver, PendingCallId};
@@ -68,16 +69,22 @@ impl Driver {
             let Ok(command) = operation else { continue };
             if sets_ttl(&command.action) {
                 *operation = Err(disputed(dispute_ms));
-            } else if command.action.is_conditional() {
-                let (address, action) = (command.address.clone(), Action::Get { without_values: true });
+                continue;
+            }
+            // A step must not wait for a get, which may be waiting for its transaction.
+            let parts = if matches!(command.action, Action::Commit { .. }) { command.action.parts() } else { &[] };
+            let own = command.action.is_conditional().then_some(&command.address);
+            for address in own.into_iter().chain(parts.iter().map(|part| &part.address)).cloned() {
+                let action = Action::Get { without_values: true };
                 gets.push(Ok(Operation { address, consistency: Consistency::default(), action }.into()));
                 positions.push(at);
             }
         }
-        if !gets.is_empty() {
-            for (at, reply) in positions.into_iter().zip(self.execute_by_both_clocks(gets, terms, dispute_ms).await) {
+        for (positions, gets) in positions.chunks(BATCH_OPERATIONS_MAX).zip(gets.chunks(BATCH_OPERATIONS_MAX)) {
+            for (at, reply) in positions.iter().zip(self.execute_by_both_clocks(gets.to_vec(), terms, dispute_ms).await)
+            {
                 if let Outcome::Failed(failure) = reply.outcome {
-                    operations[at] = Err(failure);
+                    operations[*at] = Err(failure);
                 }
             }
         }
@@ -115,6 +122,9 @@ impl Driver {
 pub(crate) fn sets_ttl(action: &Action) -> bool {
     match action {
         Action::Get { .. } | Action::Delete { .. } => false,
+        Action::Commit { .. } | Action::Step { .. } => {
+            action.parts().iter().any(|part| sets_ttl(&part.as_operation().action))
+        }
         Action::Put { ttl_ms, .. }
         | Action::PutIfAbsent { ttl_ms, .. }
         | Action::Increment { ttl_ms, .. }

@@ -110,6 +110,7 @@ impl Driver {
             self.node.operation_metrics[self.number].note(asked, Ending::of(asked.kind, outcome), took);
         }
         let counter = match (asked.kind, outcome) {
+            (Kind::Commit, _) => return,
             (Kind::Put, Outcome::Stored { .. } | Outcome::Found { .. }) => &counters.puts_stored,
             (Kind::Put, _) => &counters.puts_failed,
             (Kind::Delete, Outcome::Stored { .. }) => &counters.deletes_stored,

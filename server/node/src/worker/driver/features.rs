@@ -4,7 +4,7 @@
 use control::ClusterState;
 use dynamo::{
     command::Command,
-    operation::{Failure, Operation},
+    operation::{Action, Failure, Operation},
     upgrade::Feature,
 };
 
@@ -24,5 +24,9 @@ impl Driver {
 }
 
 fn needed_feature(operation: &Operation) -> Option<Feature> {
-    operation.action.idempotency_key().map(|_| Feature::IdempotencyKeys)
+    match operation.action {
+        // A step comes from a node that knows of the version, which this one may learn a moment later.
+        Action::Commit { .. } => Some(Feature::Transactions),
+        _ => operation.action.idempotency_key().map(|_| Feature::IdempotencyKeys),
+    }
 }

@@ -190,7 +190,7 @@ pub(super) fn weigh_writes(operations: &[Decoded]) -> usize {
 }
 
 fn weight(operation: &Decoded) -> usize {
-    let weigh = |action: &Action| usize::from(action.is_write()) + action.payload().len() / WRITE_BYTES;
+    let weigh = |action: &Action| usize::from(action.is_write()) + action.payload_bytes() / WRITE_BYTES;
     operation.as_ref().map_or(0, |operation| weigh(&operation.action))
 }
 

@@ -67,7 +67,8 @@ impl Driver {
             if let Ok(write) = operation.as_deref()
                 && let Some(op_id) = write.action.op_id()
                 && op_id.is_stamped()
-                && !is_strong_write(write, known.layout())
+                && (!is_strong_write(write, known.layout())
+                    || write.action.parts().iter().any(|part| !known.layout().is_strong(part.address.name().bucket)))
             {
                 let message =
                     "this node does not know yet that the bucket is strong; nothing was done. Try another node";
@@ -96,6 +97,6 @@ impl Driver {
 
 fn is_strong_write(operation: &Operation, layout: &Layout) -> bool {
     operation.action.is_write()
-        && !layout.buckets.is_empty()
+        && (!layout.buckets.is_empty() || operation.address.is_reserved())
         && str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name))
 }
