@@ -66,6 +66,7 @@ struct Fields {
     elapsed: Duration,
     need: u8,
     got: u8,
+    failed_action: Option<usize>,
     retry_after: Duration,
 }
 
@@ -109,6 +110,11 @@ impl Error {
     pub fn need_and_got(&self) -> Option<(u8, u8)> {
         let fields = self.fields();
         (fields.need > 0).then_some((fields.need, fields.got))
+    }
+
+    /// For the conflict of a [`Transaction`](crate::Transaction): the index of the action whose condition was false.
+    pub fn failed_action(&self) -> Option<usize> {
+        self.fields().failed_action
     }
 
     /// The error message, without the other details.
@@ -245,10 +251,13 @@ impl Error {
             ErrorCode::WrongCluster => (Self::Connection, "wrong_cluster"),
             ErrorCode::Conflict => (Self::Conflict, "conflict"),
         };
+        let failed_action = failure.failed_part();
         let mut details = Details::new(code, failure.retryable, failure.message);
+        details.0.failed_action = failed_action;
         details.0.maybe_applied = failure.maybe_applied;
-        details.0.need = failure.need;
-        details.0.got = failure.got;
+        if failed_action.is_none() {
+            (details.0.need, details.0.got) = (failure.need, failure.got);
+        }
         details.0.retry_after = Duration::from_millis(failure.retry_after_ms.into());
         kind(details)
     }
@@ -378,6 +387,7 @@ impl Details {
             elapsed: Duration::ZERO,
             need: 0,
             got: 0,
+            failed_action: None,
             retry_after: Duration::ZERO,
         }))
     }

@@ -94,6 +94,7 @@ mod submission;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod trace;
+mod transaction;
 mod transport;
 pub mod types;
 mod unsent;
@@ -128,6 +129,7 @@ pub use request::{Delete, Exists, Get, Put, Touch};
 pub use scan::{Scan, Scanned};
 pub use session::Session;
 pub use submission::Completer;
+pub use transaction::Transaction;
 pub use update::{Merged, Updated};
 #[doc(hidden)]
 pub use url::Url;

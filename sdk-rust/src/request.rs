@@ -483,6 +483,7 @@ pub(crate) fn set_context(action: &mut Action, context: Context) -> Result<(), E
     };
     match action {
         Action::Get { .. } | Action::Increment { .. } | Action::Update { .. } | Action::Touch { .. } => {}
+        Action::Commit { .. } | Action::Step { .. } => {}
         Action::Put { value, ttl_ms, .. } | Action::PutIfAbsent { value, ttl_ms, .. } => {
             *action = Action::put(std::mem::take(value), under(context), *ttl_ms)
         }
@@ -502,7 +503,7 @@ pub(crate) fn expire(action: &mut Action, ttl: Duration) {
 /// Sets the expiry timestamp of a put, in the form that a read returns; 0 for never.
 pub(crate) fn expire_at(action: &mut Action, clock: u64) {
     match action {
-        Action::Get { .. } | Action::Delete { .. } => {}
+        Action::Get { .. } | Action::Delete { .. } | Action::Commit { .. } | Action::Step { .. } => {}
         Action::Put { ttl_ms, .. }
         | Action::PutIfAbsent { ttl_ms, .. }
         | Action::Increment { ttl_ms, .. }

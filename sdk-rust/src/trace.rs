@@ -60,6 +60,7 @@ impl<'a> Work<'a> {
             | Action::Update { .. }
             | Action::Touch { .. } => "put",
             Action::Delete { .. } => "delete",
+            Action::Commit { .. } | Action::Step { .. } => "commit",
         };
         Self { action, bucket: first.address.name().bucket, count }
     }

@@ -112,10 +112,11 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("ranking", 13),
     ("buckets", 13),
     ("index", 12),
+    ("transaction", 14),
     ("frontend", 14),
     ("codec", 13),
     ("testing", 14),
-    ("bridge", 14),
+    ("bridge", 15),
 ];
 
 /// The order of modules inside the server, by the same rule. What a module needs from one above it is passed to it.

@@ -31,8 +31,9 @@ const KEYS_IN_FLIGHT: usize = 32;
 
 /// Never returns.
 pub async fn sweep(host: &impl Host) {
-    let mut searched_ms = 0;
-    for round in 1_u64.. {
+    let (mut round, mut searched_ms) = (0_u64, 0);
+    loop {
+        round += 1;
         // At random, so that one owner usually does the work alone.
         host.sleep((INTERVAL_MS / 2 + host.random() % INTERVAL_MS).max(PAUSE_PER_SEARCH * searched_ms)).await;
         searched_ms = 0;

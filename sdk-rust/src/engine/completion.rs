@@ -425,7 +425,8 @@ fn answers(entry: &Entry, reply: &Reply) -> bool {
     let is_expected = match entry.submission.operation.action {
         Action::Get { .. } | Action::Touch { .. } => !is_stored,
         Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Delete { .. } | Action::Update { .. } => is_stored,
-        Action::Increment { .. } => matches!(reply.outcome, Outcome::Found { .. }),
+        Action::Commit { .. } => is_stored,
+        Action::Increment { .. } | Action::Step { .. } => matches!(reply.outcome, Outcome::Found { .. }),
     };
     is_expected || matches!(reply.outcome, Outcome::Failed(_))
 }

@@ -207,6 +207,7 @@ impl Entry {
             Action::Touch { .. } => Some(Class::Touch),
             Action::Update { .. } | Action::Increment { .. } => Some(Class::Update),
             Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Delete { .. } => None,
+            Action::Commit { .. } | Action::Step { .. } => None,
         }
     }
 }

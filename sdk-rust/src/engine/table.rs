@@ -199,7 +199,7 @@ impl Entry {
 
     pub(super) fn is_strong_write(&self, layout: &Layout) -> bool {
         self.kind == Kind::Write
-            && !layout.buckets.is_empty()
+            && (!layout.buckets.is_empty() || self.submission.operation.address.is_reserved())
             && str::from_utf8(&self.submission.operation.address.bucket).is_ok_and(|name| layout.is_strong(name))
     }
 

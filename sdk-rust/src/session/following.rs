@@ -104,7 +104,9 @@ impl Session {
             | Action::Delete { .. }
             | Action::Increment { .. }
             | Action::Update { .. }
-            | Action::Touch { .. } => {
+            | Action::Touch { .. }
+            | Action::Commit { .. }
+            | Action::Step { .. } => {
                 if seen.is_full()
                     && !operation.consistency.is_each_quorum()
                     && !is_safe(&operation.consistency, &bucket)

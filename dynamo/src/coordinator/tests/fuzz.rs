@@ -93,6 +93,7 @@ proptest! {
                         calls.extend(call);
                     }
                     Effect::Regions(_) => prop_assert!(false, "the ring is not linked"),
+Effect::Transactions(_) => prop_assert!(false, "no key has intents"),
 Effect::FetchLayout { epoch } => prop_assert!(epoch > 4, "only unknown layouts are requested"),
                     Effect::Reply { request, reply: Reply { receipt, .. } } => {
                         let answered: BTreeSet<_> = receipt.answered.iter().collect();

@@ -24,7 +24,7 @@ fn version(dot: Dot, clock: u64, text: &'static str) -> Version {
 /// A proposal of a value, after which the acceptor promises the proposer's next ballot.
 fn proposal(ballot: Ballot, text: &'static str) -> Object {
     let applied = Vec::from([OpId { client: 1, sequence: ballot.counter }]);
-    let register = Register { applied, promised: ballot.next(ballot.proposer), is_accepted: false };
+    let register = Register { pending: None, applied, promised: ballot.next(ballot.proposer), is_accepted: false };
     Object::register_of(Some(version(ballot.dot(), ballot.counter, text)), register)
 }
 

@@ -316,6 +316,7 @@ async fn send(bucket: &Bucket, operation: &Operation) -> Result<Executed, Error>
             delete.await.map(Executed::Written)
         }
         Action::Increment { .. } | Action::Touch { .. } => unreachable!("`increment` and `touch` call the client"),
+        Action::Commit { .. } | Action::Step { .. } => unreachable!("transactions call the client"),
     }
 }
 

@@ -92,6 +92,8 @@ counters! {
     feed_entries: "keys sent to consumers of change feeds",
     feed_gaps: "feed requests for changes that this node's log no longer has",
     index_reads: "strong reads that this node made to confirm its secondary indexes or to remove replaced entries",
+    transactions_restarted: "attempts of transactions that were aborted by a waiting operation, and begun again",
+    transactions_recovered: "transactions that this node finished because their coordinator had not",
     quorum_timeouts: "operations that timed out",
     overloads: "operations refused because too many were in flight",
     expired: "operations dropped because their deadline had passed before any work was done",

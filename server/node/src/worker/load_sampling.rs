@@ -34,7 +34,7 @@ fn totals(workers: &[OperationMetrics]) -> LoadCounts {
         let total = match ended.kind {
             _ if ended.is_failure => &mut totals.failed,
             Kind::Get => &mut totals.gets,
-            Kind::Put => &mut totals.puts,
+            Kind::Put | Kind::Commit => &mut totals.puts,
             Kind::Delete => &mut totals.deletes,
             Kind::List | Kind::Ranking | Kind::Scan => &mut totals.lists,
             // Skip change streams, whose consumers poll even when the cluster is idle.
@@ -43,7 +43,11 @@ fn totals(workers: &[OperationMetrics]) -> LoadCounts {
         *total += ended.count;
     }
     for (kind, durations) in OperationMetrics::durations(workers) {
-        let latencies = if matches!(kind, Kind::Put | Kind::Delete) { &mut totals.writes } else { &mut totals.reads };
+        let latencies = if matches!(kind, Kind::Put | Kind::Delete | Kind::Commit) {
+            &mut totals.writes
+        } else {
+            &mut totals.reads
+        };
         let cumulative = durations.counts.iter().map(|(_, count)| *count).chain([durations.count]);
         let mut below = 0;
         for (bucket, count) in latencies.0.iter_mut().zip(cumulative) {

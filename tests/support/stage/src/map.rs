@@ -45,7 +45,12 @@ impl Map {
                 state.write(&operation.address, Some(value.clone()), basis, *op_id)
             }
             Action::Delete { basis, op_id, .. } => state.write(&operation.address, None, basis, *op_id),
-            Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } | Action::Touch { .. } => {
+            Action::PutIfAbsent { .. }
+            | Action::Increment { .. }
+            | Action::Update { .. }
+            | Action::Touch { .. }
+            | Action::Commit { .. }
+            | Action::Step { .. } => {
                 Outcome::Failed(Failure::new(ErrorCode::InvalidRequest, "the stage has only plain keys"))
             }
         };

@@ -274,6 +274,7 @@ fn operation(node: usize, seen: &Seen) -> Value {
         WireAction::Get { without_values: true } => ("exists", None, 0),
         WireAction::Put { basis, ttl_ms, .. } => ("put", Some(basis), *ttl_ms),
         WireAction::Delete { basis, .. } => ("delete", Some(basis), 0),
+        WireAction::Commit { .. } | WireAction::Step { .. } => ("commit", None, 0),
     };
     let basis = basis.map(|basis| match basis {
         Basis::Local => "local",

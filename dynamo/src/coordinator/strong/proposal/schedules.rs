@@ -176,7 +176,7 @@ impl World {
         let op_id = OpId { client: whose as u64 + 1, sequence: 1 };
         let change = Change { mutation: Mutation::Set(content, Expected::Anything), op_id, seen_clock: 0, expires: 0 };
         proposer.replaces = (number(current), current.versions.first().map_or(0, |version| version.clock));
-        let rules = Rules { wall_ms, lanes_max: 1, is_chosen: true };
+        let rules = Rules { patience_ms: 500, wall_ms, lanes_max: 1, is_chosen: true };
         let mut round = Round::new(current, proposer.ballot, rules);
         round.decide(&change, false);
         self.send(whose, &round.proposal());

@@ -19,7 +19,7 @@ use crate::{
 
 const WALL_MS: u64 = 1_700_000_000_000;
 const NOW: u64 = clock_of(WALL_MS);
-const RULES: Rules = Rules { wall_ms: WALL_MS, lanes_max: LANES_MAX, is_chosen: true };
+const RULES: Rules = Rules { patience_ms: 500, wall_ms: WALL_MS, lanes_max: LANES_MAX, is_chosen: true };
 const STORED: Option<Decision> = Some(Decision::Applied { sum: None });
 
 fn set(lane: u64, stamp: u64, text: &'static str, expected: Expected) -> Change {
@@ -89,7 +89,7 @@ fn idempotency_keys_outlast_their_window_and_a_full_window_refuses_new_ones() {
     let address = Address::new(Bytes::from("strong"), Bytes::from("sold"));
     assert_eq!(record::read(&address, &record::encode(&address, &value).into()).unwrap().0, value);
 
-    let before_end = Rules { wall_ms: WALL_MS + WINDOW_MS - 1, ..RULES };
+    let before_end = Rules { patience_ms: 500, wall_ms: WALL_MS + WINDOW_MS - 1, ..RULES };
     let decisions = run(&mut value, before_end, &[keyed(1, 1), keyed(1, 2), keyed(0, 1)]);
     assert_eq!(decisions[0], sum(1));
     assert_eq!(
@@ -97,7 +97,8 @@ fn idempotency_keys_outlast_their_window_and_a_full_window_refuses_new_ones() {
         [ErrorCode::InvalidRequest, ErrorCode::Overloaded].map(Some)
     );
 
-    let (much_later, oldest_kept) = (Rules { wall_ms: WALL_MS + 1_000 * WINDOW_MS, ..RULES }, KEPT_MAX - KEPT_MIN + 2);
+    let (much_later, oldest_kept) =
+        (Rules { patience_ms: 500, wall_ms: WALL_MS + 1_000 * WINDOW_MS, ..RULES }, KEPT_MAX - KEPT_MIN + 2);
     let decisions = run(&mut value, much_later, &[keyed(0, 1), keyed(0, 1), keyed(oldest_kept, 1)]);
     assert_eq!(decisions, [KEPT_MAX + 1, KEPT_MAX + 1, oldest_kept].map(|total| sum(total as i64)));
     assert!(record::encode(&address, &value).len() < 11 << 10);
@@ -120,7 +121,7 @@ fn a_value_that_may_lack_a_majority_is_proposed_unchanged() {
 fn the_time_to_live_of_an_increment_applies_when_it_creates_the_key() {
     let (mut value, at) = (Object::new(), |ms| clock_of(WALL_MS + ms));
     let mut count = |ms, resets_ttl| {
-        let rules = Rules { wall_ms: WALL_MS + ms, ..RULES };
+        let rules = Rules { patience_ms: 500, wall_ms: WALL_MS + ms, ..RULES };
         let decision = run(&mut value, rules, &[add(1, at(ms), at(ms + 1_000), resets_ttl)]).remove(0);
         (decision, value.versions[0].expires)
     };
@@ -132,7 +133,8 @@ fn the_time_to_live_of_an_increment_applies_when_it_creates_the_key() {
 fn a_stamp_may_be_half_a_second_ahead_or_just_above_the_clock_of_the_key() {
     let (mut value, limit) = (Object::new(), clock_of(WALL_MS + AHEAD_MS_MAX));
     let mut put = |wall_ms, stamp| {
-        run(&mut value, Rules { wall_ms, ..RULES }, &[set(stamp, stamp, "", Expected::Anything)]).remove(0)
+        run(&mut value, Rules { patience_ms: 500, wall_ms, ..RULES }, &[set(stamp, stamp, "", Expected::Anything)])
+            .remove(0)
     };
     assert_eq!(put(WALL_MS, limit + 1), Some(Decision::Refused(Some(StaleStamp { now: NOW, least: 1 }))));
     assert_eq!(put(WALL_MS, limit), STORED);
@@ -170,7 +172,7 @@ fn a_strip_keeps_the_version_and_spares_a_value_that_was_touched_or_replaced() {
             run(&mut value, RULES, &[Change { expires: at(10), ..set(1, NOW, "a", Expected::Anything) }]);
             run(&mut value, RULES, meanwhile.as_slice());
             let (mut expected, strip) = (value.versions.clone(), [change(Mutation::Strip(at(agreed_ms)), 0)]);
-            let rules = Rules { wall_ms: WALL_MS + own_ms, ..RULES };
+            let rules = Rules { patience_ms: 500, wall_ms: WALL_MS + own_ms, ..RULES };
             assert_eq!(run(&mut value, Rules { is_chosen: false, ..rules }, &strip), [None]);
             run(&mut value, rules, &strip);
             if is_stripped {
