@@ -22,7 +22,14 @@ use crate::{
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+
+/// The target of a comparison with the revision of a key's last change.
+const TARGET_MOD: i32 = 2;
+
+/// etcd's default limit.
+const TXN_OPERATIONS_MAX: usize = 128;
 
 /// How long the members may take to elect a leader: many election timeouts of one second each.
 const ELECTION: Duration = Duration::from_secs(30);
@@ -59,8 +66,54 @@ struct RangeResponse {
 
 #[derive(Clone, PartialEq, Message)]
 struct KeyValue {
+    #[prost(int64, tag = "3")]
+    mod_revision: i64,
     #[prost(bytes = "bytes", tag = "5")]
     value: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    failure: Vec<RequestOp>,
+}
+
+/// A test for equality.
+#[derive(Clone, PartialEq, Message)]
+struct Compare {
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    key: Bytes,
+    #[prost(int64, optional, tag = "6")]
+    mod_revision: Option<i64>,
+}
+
+/// Exactly one field is set.
+#[derive(Clone, PartialEq, Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    put: Option<PutRequest>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    responses: Vec<ResponseOp>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    range: Option<RangeResponse>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -101,6 +154,36 @@ impl Etcd {
             sleep(ASK_EVERY).await;
         }
         Err(format!("{endpoints}: no leader after {} s", ELECTION.as_secs()).into())
+    }
+
+    pub(crate) async fn open_accounts(&self, accounts: &[String], balance: i64) -> Outcome<()> {
+        for accounts in accounts.chunks(TXN_OPERATIONS_MAX) {
+            let success = accounts.iter().map(|account| put_balance(account.clone().into(), balance)).collect();
+            let _: TxnResponse = self.call(TXN, TxnRequest { success, ..TxnRequest::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves one unit from the first account to the second.
+    pub(crate) async fn transfer(&self, accounts: [String; 2]) -> Outcome<()> {
+        let keys = accounts.map(Bytes::from);
+        let read = |key| RequestOp { range: Some(RangeRequest { key, ..RangeRequest::default() }), put: None };
+        let reads = keys.clone().map(read).to_vec();
+        let mut response: TxnResponse =
+            self.call(TXN, TxnRequest { success: reads.clone(), ..TxnRequest::default() }).await?;
+        loop {
+            let mut request = TxnRequest { failure: reads.clone(), ..TxnRequest::default() };
+            for ((key, by), read) in keys.iter().zip([-1, 1]).zip(response.responses) {
+                let found = read.range.and_then(|mut range| range.found.pop()).ok_or("an account is missing")?;
+                let (key, mod_revision) = (key.clone(), Some(found.mod_revision));
+                request.success.push(put_balance(key.clone(), str::from_utf8(&found.value)?.parse::<i64>()? + by));
+                request.compare.push(Compare { target: TARGET_MOD, key, mod_revision });
+            }
+            response = self.call(TXN, request).await?;
+            if response.succeeded {
+                return Ok(());
+            }
+        }
     }
 
     async fn range(&self, request: RangeRequest, mut found: impl FnMut(&[u8])) -> Outcome<()> {
@@ -151,6 +234,10 @@ impl Store for Etcd {
         let (key, end) = (path(&start.group, &start.sort_key), path(&start.group, b"\xff"));
         self.range(RangeRequest { key, end, limit: limit.into() }, found).await
     }
+}
+
+fn put_balance(key: Bytes, balance: i64) -> RequestOp {
+    RequestOp { range: None, put: Some(PutRequest { key, value: balance.to_string().into() }) }
 }
 
 fn path(group: &[u8], sort_key: &[u8]) -> Bytes {

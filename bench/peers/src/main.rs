@@ -1,5 +1,6 @@
 //! The load generator for Quorate and the stores it is compared with. It reads commands as JSON lines and answers each
-//! with a line. Starting the stores and comparing them is left to `bench/peers/comparison`.
+//! with a line. Starting the stores and comparing them is left to `bench/peers/comparison`. As an argument, it takes one
+//! [turn](transactions::Turn) of the transaction benchmark instead.
 //!
 //! One thread issues the operations and runs the other stores' connections, so they pay for no handoff between threads.
 
@@ -11,6 +12,7 @@ mod failover;
 mod histogram;
 mod quorate_client;
 mod store;
+mod transactions;
 mod valkey;
 mod workload;
 
@@ -107,6 +109,9 @@ async fn main() -> ExitCode {
 }
 
 async fn connect_and_serve() -> Outcome<()> {
+    if let Some(turn) = std::env::args().nth(1) {
+        return answer(&serde_json::from_str::<transactions::Turn>(&turn)?.measure().await?);
+    }
     let opening: LoadSpec = read_line().await?.ok_or("no command arrived")?;
     let (endpoint, most) = (&opening.endpoint, opening.most.max(LOAD_IN_FLIGHT));
     match opening.client {

@@ -207,3 +207,5 @@ fn a_write_that_depends_on_the_expiry_conflicts_with_a_touch() {
         assert_eq!(run(&mut value, RULES, &[set(1, NOW + 9, "new", seen)]), [expected]);
     }
 }
+
+mod transactions;
