@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use dynamo::{
     bug::{self, Bug},
-    ident::{OpId, StoreKey, is_items_name, user_key},
+    ident::{OpId, RECORDS_BUCKET, StoreKey, is_items_name, user_key},
     layout::{ConflictRule, Layout, Level, bucket_of},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, WriteQuorum},
-    record::{self, Record},
+    record::{self, Record, Summary},
 };
 use schema::{
     bucket_report::{Cursor, PARTITIONS_MAX},
@@ -113,6 +113,7 @@ pub fn scan_page(
         let live = summary.live_at(now);
         let name = if scan.with_groups { bucket_of(summary.bucket) } else { summary.bucket };
         let is_wanted = scan.bucket.as_ref().is_none_or(|bucket| bucket.as_bytes() == name)
+            && name != RECORDS_BUCKET.as_bytes()
             && (scan.with_tombstones || live > 0)
             && user_key(summary.bucket, summary.key).starts_with(&scan.prefix);
         if !is_wanted {
@@ -127,6 +128,9 @@ pub fn scan_page(
             return Ok(page);
         }
         last = *key;
+        // A scan at level `one` trusts this count without a read, so an intent must not add to it. Among tombstones it
+        // does, because its key may not be deleted.
+        let live = Summary { has_intents: summary.has_intents && scan.with_tombstones, ..summary }.live_at(now);
         let mut listed = ScanKey {
             bucket: record.slice_ref(summary.bucket),
             key: record.slice_ref(summary.key),

@@ -172,12 +172,14 @@ pub fn is_accepted(record: &[u8]) -> bool {
     is_register(record) && record[record.len() - size_of::<u64>() - 1] != 0
 }
 
-/// A valid record as an inspection shows it.
-pub fn without_guard(store_key: &StoreKey, record: Bytes) -> Bytes {
-    let Some(Ok(Record { bucket, key, object, .. })) = (record[1] == FLAGS_GUARD).then(|| decode(store_key, &record))
-    else {
+/// A valid record as an inspection shows it: without its guard, intents and saved values, which older clients can't
+/// decode.
+pub fn as_inspected(store_key: &StoreKey, record: Bytes) -> Bytes {
+    let has_more = matches!(record[1], FLAGS_GUARD | FLAGS_PENDING);
+    let Some(Ok(Record { bucket, key, mut object, .. })) = has_more.then(|| decode(store_key, &record)) else {
         return record;
     };
+    object.register.iter_mut().for_each(|register| register.pending = None);
     encode(&Address { store_key: *store_key, bucket, key }, &Object { guard: None, ..object }).into()
 }
 

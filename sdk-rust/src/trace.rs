@@ -62,7 +62,7 @@ impl<'a> Work<'a> {
             Action::Delete { .. } => "delete",
             Action::Commit { .. } | Action::Step { .. } => "commit",
         };
-        Self { action, bucket: first.address.name().bucket, count }
+        Self { action, bucket: first.shown_address().name().bucket, count }
     }
 }
 

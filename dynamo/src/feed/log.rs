@@ -141,9 +141,11 @@ pub fn is_logged(operation: &WriteOperation) -> bool {
     }
 }
 
-/// Whether all versions of a record are demoted. Does not verify the record.
+/// Whether all versions of a record are demoted, and no transaction is writing it. Does not verify the record.
 fn is_demoted(bytes: &[u8]) -> bool {
-    record::newest_clock(bytes) == Some(DEMOTED_CLOCK) && record::dead_since(bytes).is_some()
+    record::newest_clock(bytes) == Some(DEMOTED_CLOCK)
+        && record::dead_since(bytes).is_some()
+        && !record::has_intents(bytes)
 }
 
 /// The digest to log when a record is written or removed; `None` if no read can observe the difference. An entry for a

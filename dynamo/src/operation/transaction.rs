@@ -171,6 +171,13 @@ impl Part {
     }
 }
 
+impl Operation {
+    /// The address that reports and traces show. For a commit, it is that of the first part.
+    pub fn shown_address(&self) -> &Address {
+        self.action.parts().first().map_or(&self.address, |part| &part.address)
+    }
+}
+
 impl Address {
     /// An address in the bucket that holds the records of transactions.
     pub fn reserved(key: &[u8]) -> Self {

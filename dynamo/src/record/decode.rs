@@ -128,12 +128,12 @@ fn pending(bytes: &[u8]) -> Outline<'_> {
     flagged.and_then(|_| Parts::of(bytes)).map_or_else(Outline::default, |parts| Outline::of(parts.pending))
 }
 
-/// The digest in a record's header, and whether it has no live version and no intent. Neither verifies the record nor reads
+/// The digest in a record's header, and whether it has no live version. Neither verifies the record nor reads
 /// its values, so it suits bulk scans of records whose sum of digests is known. `None` if the header's counts exceed
 /// the record's length.
 pub fn outline(bytes: &[u8]) -> Option<(u128, bool)> {
     let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
-    let (mut is_deleted, mut rest) = (!Outline::of(parts.pending).has_intents, parts.versions);
+    let (mut is_deleted, mut rest) = (true, parts.versions);
     for _ in 0..parts.version_count {
         is_deleted &= take_version(&mut rest)?.value.is_none();
     }

@@ -149,7 +149,8 @@ pub struct Register {
     pub pending: Option<Box<Pending>>,
     /// The acceptor accepts nothing below this ballot. Not part of the value: every replica has its own.
     pub promised: Ballot,
-    /// Whether the value was accepted here, and not copied from another replica.
+    /// Whether the value was accepted here, and not copied from another replica. In a proposal: whether a majority has
+    /// accepted its version before, so that the vote is nothing new to a watch.
     pub is_accepted: bool,
 }
 

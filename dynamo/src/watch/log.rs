@@ -19,7 +19,7 @@ use crate::{
     crdt::{codec::for_clients, siblings::JoinedState},
     hint::HintOperation,
     hlc,
-    ident::{OpTag, StoreKey, WriteId},
+    ident::{OpTag, RECORDS_BUCKET, StoreKey, WriteId},
     record,
     replica::{MergeKind, MergeReport, Minted, ReplicaReply, WriteOperation},
     version::{CausalContext, Dot, Object, Version},
@@ -135,7 +135,8 @@ impl LoggedWrite {
             (WriteOperation::Import { store_key, record, .. }, ReplicaReply::Stored) if report.is_conflict => {
                 Self::received(*store_key, record, true).split(report, writes);
             }
-            (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
+            // A transaction that only sets or drops an intent proposes a version that is already in a majority's logs.
+            (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) if !record::is_accepted(record) => {
                 writes.push(Self::received(*store_key, record, false));
             }
             _ => {}
@@ -399,7 +400,8 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
 
     /// Whether a write belongs in the log. An announced one does at any age, however long its import has taken.
     pub fn accepts(&self, write: &LoggedWrite, now_ms: u64) -> bool {
-        write.is_news(now_ms) || self.announcements.contains(write)
+        let is_internal = write.names().is_some_and(|(bucket, _)| bucket == RECORDS_BUCKET.as_bytes());
+        !is_internal && (write.is_news(now_ms) || self.announcements.contains(write))
     }
 
     /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dynamo::{
     command::{Attempt, Command},
-    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, idempotency::IdempotencyKey, is_stored_name},
+    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, RECORDS_BUCKET, idempotency::IdempotencyKey, is_stored_name},
     layout::NodeIndex,
     operation::{Action, Address, Basis, Consistency, Failure, Increment, Operation, Waiter},
     reserved, token,
@@ -544,7 +544,8 @@ impl<'m> Reading<'m> {
         {
             return Ok(Some(last));
         }
-        if !is_stored_name(name) {
+        // Nodes forward the reaper's operations on the records of transactions. They refuse those of clients.
+        if !is_stored_name(name) && name != RECORDS_BUCKET.as_bytes() {
             let problem =
                 format!("a name must be 1 to 64 bytes from [A-Za-z0-9._-]; this one has {} bytes", name.len());
             return Err(invalid("bucket", problem).into());

@@ -109,6 +109,8 @@ pub(in crate::coordinator) struct Round {
     waits: Waits,
     /// Whether it has left an operation to a later round.
     has_deferred: bool,
+    /// Whether it has met a step of a transaction.
+    has_steps: bool,
 }
 
 impl Change {
@@ -129,7 +131,18 @@ impl Round {
         let value = Object::register_of(current.versions.first().cloned(), Register::default());
         let increments_left = if rules.is_chosen { rules.lanes_max.div_ceil(2) } else { 0 };
         let (pending, waits) = (current.pending().cloned().unwrap_or_default(), Waits::default());
-        Self { ballot, rules, value, applied, increments_left, has_written: false, pending, waits, has_deferred: false }
+        Self {
+            ballot,
+            rules,
+            value,
+            applied,
+            increments_left,
+            has_written: false,
+            pending,
+            waits,
+            has_deferred: false,
+            has_steps: false,
+        }
     }
 
     /// Decides a get.
@@ -152,6 +165,7 @@ impl Round {
             Mutation::Set(..) | Mutation::Add(_) => self.set_or_add(change, is_behind_waiter),
         };
         self.has_deferred |= decision.is_none();
+        self.has_steps |= matches!(change.mutation, Mutation::Prepare(_) | Mutation::Step(_));
         decision
     }
 
@@ -255,7 +269,8 @@ impl Round {
         let promised = self.ballot.next(self.ballot.proposer);
         let mut object = self.value;
         let pending = (!self.pending.is_empty()).then(|| self.pending.into());
-        object.register = Some(Register { applied: self.applied.encode(), pending, promised, is_accepted: false });
+        let is_accepted = self.rules.is_chosen && !self.has_written && (self.has_steps || pending.is_some());
+        object.register = Some(Register { applied: self.applied.encode(), pending, promised, is_accepted });
         object.context.add(self.ballot.dot());
         object
     }

@@ -556,6 +556,7 @@ fn read(
     let mut hand_over = |key: &StoreKey, bytes: &Bytes, unreadable: &mut u64| {
         if segment.contains(&key.id()) {
             match record::decode(key, bytes) {
+                Ok(stored) if stored.bucket == dynamo::ident::RECORDS_BUCKET => {}
                 Ok(stored) => batch.push(stored),
                 Err(_) => *unreadable += 1,
             }

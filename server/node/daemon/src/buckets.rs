@@ -18,9 +18,9 @@ use dynamo::{
     access::Role,
     command::Command,
     hlc,
-    ident::{StoreKey, is_bucket_name},
+    ident::{RECORDS_BUCKET, StoreKey, is_bucket_name},
     layout::bucket_of,
-    operation::{ErrorCode, Failure, Operation},
+    operation::{Action, Address, Consistency, ErrorCode, Failure, Operation},
     reap::CLAIM_KEY,
     record::{self, Record},
 };
@@ -40,8 +40,20 @@ const PAGE_TIME: Duration = Duration::from_millis(50);
 /// Maximum number of buckets per page: about 200 KB of JSON.
 const PAGE_BUCKETS_MAX: usize = 1_000;
 
-/// Maximum number of deletes per page. They run concurrently and share commits.
-const PAGE_DELETES_MAX: usize = 256;
+/// Maximum number of deletes or reads per page. They run concurrently and share commits.
+const PAGE_OPERATIONS_MAX: usize = 256;
+
+/// How long a count waits for the transactions that are writing the keys of a page. After that, it counts those keys as
+/// they were before.
+const INTENTS_WAIT_MS: u32 = 1_000;
+
+/// The counts of a page, by partition and bucket.
+#[derive(Default)]
+struct Tally {
+    buckets: BTreeMap<(u32, String), Usage>,
+    /// Reads of the keys with intents.
+    waits: Vec<Operation>,
+}
 
 /// Serves the page requests of one connection.
 pub(crate) struct BucketPages {
@@ -74,31 +86,41 @@ impl BucketPages {
         let _turn = self.turn.lock().await;
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
         let scanned = only.clone();
-        let tally =
-            move |buckets: &mut BTreeMap<(u32, String), Usage>, partition: u32, record: Record, stored: &Bytes| {
-                let name = String::from_utf8_lossy(bucket_of(&record.bucket));
-                if only.as_deref().is_some_and(|only| only != name) {
-                    return ControlFlow::Continue(());
+        let tally = move |Tally { buckets, waits }: &mut Tally, partition: u32, record: Record, stored: &Bytes| {
+            let name = String::from_utf8_lossy(bucket_of(&record.bucket));
+            if name == RECORDS_BUCKET || only.as_deref().is_some_and(|only| only != name) {
+                return ControlFlow::Continue(());
+            }
+            if record.object.has_intents() {
+                // Copies, so that the value is not kept in memory.
+                let address = Address::new(record.bucket.to_vec().into(), record.key.to_vec().into());
+                let action = Action::Get { without_values: true };
+                waits.push(Operation { address, consistency: Consistency::default(), action });
+            }
+            let versions = record.object.present(layout.bucket(&name).conflict_rule, now);
+            let sizes = versions.filter_map(|version| version.content.bytes()).map(|value| value.len() as u64);
+            let usage = buckets.entry((partition, name.into_owned())).or_default();
+            match sizes.reduce(|sum, size| sum + size) {
+                Some(value_bytes) => {
+                    usage.keys += 1;
+                    usage.value_bytes += value_bytes;
+                    usage.live_bytes += stored.len() as u64;
                 }
-                let versions = record.object.present(layout.bucket(&name).conflict_rule, now);
-                let sizes = versions.filter_map(|version| version.content.bytes()).map(|value| value.len() as u64);
-                let usage = buckets.entry((partition, name.into_owned())).or_default();
-                match sizes.reduce(|sum, size| sum + size) {
-                    Some(value_bytes) => {
-                        usage.keys += 1;
-                        usage.value_bytes += value_bytes;
-                        usage.live_bytes += stored.len() as u64;
-                    }
-                    None => {
-                        usage.dead_records += 1;
-                        usage.dead_bytes += stored.len() as u64;
-                    }
+                None => {
+                    usage.dead_records += 1;
+                    usage.dead_bytes += stored.len() as u64;
                 }
-                let latest = record.object.versions.iter().map(|version| version.clock).max();
-                usage.clock_sum += u128::from(latest.or_else(|| record::dead_since(stored)).unwrap_or(0));
-                continue_if(buckets.len() < PAGE_BUCKETS_MAX)
-            };
-        let (mut buckets, next) = self.read_page(scanned, &cursor, tally).await?;
+            }
+            let latest = record.object.versions.iter().map(|version| version.clock).max();
+            usage.clock_sum += u128::from(latest.or_else(|| record::dead_since(stored)).unwrap_or(0));
+            continue_if(buckets.len() < PAGE_BUCKETS_MAX && waits.len() < PAGE_OPERATIONS_MAX)
+        };
+        let (Tally { mut buckets, waits }, mut next) = self.read_page(scanned.clone(), &cursor, tally.clone()).await?;
+        // A commit is acknowledged before its intents are resolved, and a get waits for that.
+        if !waits.is_empty() {
+            self.operations.attempt(waits, self.driver.deadline(INTENTS_WAIT_MS), true).await;
+            (Tally { buckets, .. }, next) = self.read_page(scanned, &cursor, tally).await?;
+        }
         buckets.retain(|(_, name), _| self.may_read(name));
         Ok(UsagePage { buckets: buckets.into_iter().collect(), is_restricted, next })
     }
@@ -146,7 +168,7 @@ impl BucketPages {
             if !(storage.evicts && record.key == CLAIM_KEY) {
                 deletes.extend(deletion.select(&bucket, &record, now).map(Ok));
             }
-            continue_if(deletes.len() < PAGE_DELETES_MAX)
+            continue_if(deletes.len() < PAGE_OPERATIONS_MAX)
         };
         let (deletes, next) = self.read_page(scanned, &cursor, list).await?;
         let deletes = match self.admit(deletes) {

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use dynamo::{
     feed::log::{self, ALL_BUCKETS, Entry, Page, Request},
+    ident::RECORDS_BUCKET,
     layout::bucket_of,
     operation::{ErrorCode, Failure},
     peer::TreePath,
@@ -45,7 +46,8 @@ pub(super) async fn next_page(node: &NodeParts, mut asked: Request) -> Result<Pa
             break page;
         }
         let (mut log, request) = (node.store.feed_changes(&asked.bucket), asked.clone());
-        let page = FOR_CLIENTS.read(&node.store, move |store| store.read_feed(&request)).await??;
+        let mut page = FOR_CLIENTS.read(&node.store, move |store| store.read_feed(&request)).await??;
+        page.entries.retain(|entry| entry.bucket != RECORDS_BUCKET);
         if !page.entries.is_empty() || page.gap.is_some() || page.next != page.end || Instant::now() >= until {
             break page;
         }
@@ -77,7 +79,7 @@ fn scan(store: &Store, asked: &Request, partitions: impl Iterator<Item = u32>, b
             let Some(((name, key), digest)) = record::names(record).zip(log::logged_digest(None, Some(record))) else {
                 continue;
             };
-            if bucket.is_none_or(|bucket| bucket.as_bytes() == bucket_of(name)) {
+            if bucket.map_or(name != RECORDS_BUCKET.as_bytes(), |bucket| bucket.as_bytes() == bucket_of(name)) {
                 let [bucket, key] = [name, key].map(Bytes::copy_from_slice);
                 page.entries.push(Entry { bucket, key, digest, ..Entry::default() });
             }

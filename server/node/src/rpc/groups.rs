@@ -95,9 +95,10 @@ async fn by_key(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerL
 }
 
 /// Counts the first items instead of listing them. It stops early rather than time out, and the owners then disagree.
+/// It also stops before an item with intents, which only a get can count.
 async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerList, Failure> {
     let stop_at = driver.now().after(deadline.since(driver.now()) / 2);
-    let OwnerList { items, is_cut, mut unreadable, .. } =
+    let OwnerList { mut items, mut is_cut, mut unreadable, .. } =
         by_key(driver, &Query { limit: query.skip, ..query.clone() }, deadline).await?;
     let rule = driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule;
     let needs_record = |item: &Item| !item.is_plain || rule == ConflictRule::Strong;
@@ -105,7 +106,7 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
     loop {
         let chunk = items[done..].iter().zip(&keys[done..]).take(CHUNK_RECORDS);
         prefetch_items(driver, chunk.clone().filter(|(item, _)| needs_record(item)).map(|(_, key)| *key)).await?;
-        let (mut snapshot, now, mut bytes) = (driver.node.store.snapshot(), now(), 0);
+        let (mut snapshot, now, mut bytes, mut reserved) = (driver.node.store.snapshot(), now(), 0, None);
         for (item, &key) in chunk {
             done += 1;
             if !needs_record(item) {
@@ -113,6 +114,10 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
                 continue;
             }
             let is_readable = match snapshot.record(key) {
+                ReplicaReply::Record(record) if record::has_intents(&record) => {
+                    reserved = Some(done - 1);
+                    break;
+                }
                 ReplicaReply::Record(record) if query.is_record_of(item, &record) => {
                     bytes += record.len();
                     skipped.add_record(&item.sort_key, &record, rule, now)
@@ -133,6 +138,15 @@ async fn skip(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerLis
             }
         }
         drop(snapshot);
+        match reserved {
+            // Without a count, the client lists the items.
+            Some(0) => return Ok(OwnerList { unreadable, ..OwnerList::default() }),
+            Some(at) => {
+                items.truncate(at);
+                (done, is_cut) = (at, true);
+            }
+            None => {}
+        }
         if done == items.len() || driver.now() >= stop_at {
             break;
         }

@@ -308,7 +308,7 @@ impl Driver {
     }
 
     /// The deadline of a request that arrives now and may take this many milliseconds; 0 for the node's usual time.
-    pub(crate) fn deadline(&self, budget_ms: u32) -> Tick {
+    pub fn deadline(&self, budget_ms: u32) -> Tick {
         let deadlines = &self.node.config.deadlines;
         let budget_ms = match budget_ms {
             0 => deadlines.default_ms,
@@ -336,7 +336,7 @@ impl Driver {
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
         if terms.hops == 0 {
-            self.count_arrivals(operations.iter().flatten().map(|operation| Request::of(operation)));
+            self.count_arrivals(operations.iter().flatten().flat_map(|operation| Request::for_each_key(operation)));
         }
         self.node.access.refuse_for_full_buckets(&mut operations, &self.ring_snapshot(), &self.node.reaping);
         admitted.iter_mut().for_each(|admitted| admitted.note_writes(parts::weigh_writes(&operations)));
@@ -355,7 +355,7 @@ impl Driver {
             self.count_local(&operations, &replies, &mut client);
             return Results::Now(replies);
         }
-        let asked = |operation: &Command| (Asked::of(operation), operation.address.clone());
+        let asked = |operation: &Command| (Asked::of(operation), operation.shown_address().clone());
         client.asked = operations.iter().map(|operation| operation.as_ref().ok().map(asked)).collect();
         client.unanswered = client.asked.iter().flatten().count();
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);

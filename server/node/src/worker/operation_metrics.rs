@@ -302,7 +302,7 @@ mod tests {
         ];
         assert_eq!(shown, expected);
         let counts: Vec<u64> = OperationMetrics::durations(&workers).map(|(_, durations)| durations.count).collect();
-        assert_eq!(counts, [0, 3, 0, 0, 1, 0]);
+        assert_eq!(counts, [0, 3, 0, 0, 1, 0, 0]);
         workers[1].refuse(ErrorCode::Forbidden, 7);
         let refused: Vec<_> = OperationMetrics::refusals(&workers).filter(|(_, count)| *count > 0).collect();
         assert_eq!(refused, [("forbidden", 7)]);

@@ -4,7 +4,7 @@ use dynamo::{
     feed::log::ALL_BUCKETS,
     ident::{BUCKET_BYTES_MAX, split_item},
     layout::bucket_of,
-    operation::{Address, Operation},
+    operation::{Address, Operation, PartWrite},
 };
 
 use super::operation_metrics::Asked;
@@ -33,7 +33,17 @@ pub enum Target<'r> {
 
 impl<'r> Request<'r> {
     pub(crate) fn of(operation: &'r Operation) -> Self {
-        Self { asked: Asked::of(operation), target: Target::Key(&operation.address) }
+        Self { asked: Asked::of(operation), target: Target::Key(operation.shown_address()) }
+    }
+
+    /// One request for each key of an application that an operation uses.
+    pub(crate) fn for_each_key(operation: &'r Operation) -> impl Iterator<Item = Self> {
+        let parts = operation.action.parts().iter().map(|part| {
+            let mut asked = Asked::of(operation);
+            asked.is_write = part.write != PartWrite::Nothing;
+            Self { asked, target: Target::Key(&part.address) }
+        });
+        parts.chain((!operation.address.is_reserved()).then(|| Self::of(operation)))
     }
 }
 

@@ -11,6 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use dynamo::ident::RECORDS_BUCKET;
+
 use super::store::Store;
 use crate::{
     disk::ballast::BALLAST_FILE,
@@ -33,8 +35,8 @@ pub struct DiskContents {
     pub data: u64,
     /// Records without a value. They count as data while the store recounts them after an upgrade.
     pub tombstones: u64,
-    /// The indexes of key groups, buckets and expiry times, the Merkle trees, and the other tables that describe
-    /// records.
+    /// The indexes of key groups, buckets and expiry times, the Merkle trees, the other tables that describe
+    /// records, and the records of transactions.
     pub indexes: u64,
     /// The logs of change feeds.
     pub logs: u64,
@@ -124,6 +126,10 @@ impl DiskContents {
         let density = (records as f64 / sizes.iter().map(|(_, bytes, _)| bytes).sum::<u64>().max(1) as f64).min(1.0);
         for (name, bytes, tombstones) in sizes {
             let [bytes, tombstones] = [bytes, tombstones.min(bytes)].map(|bytes| (bytes as f64 * density) as u64);
+            if name == RECORDS_BUCKET {
+                self.indexes += bytes;
+                continue;
+            }
             let bucket = self.buckets.entry(name).or_default();
             (bucket.data, bucket.tombstones) = (bucket.data + bytes - tombstones, bucket.tombstones + tombstones);
             (self.data, self.tombstones) = (self.data + bytes - tombstones, self.tombstones + tombstones);

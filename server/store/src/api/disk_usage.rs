@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dynamo::reap::CacheSize;
+use dynamo::{ident::RECORDS_BUCKET, reap::CacheSize};
 
 use super::store::Store;
 use crate::{
@@ -51,11 +51,13 @@ impl Store {
         self.bucket_size(bucket).unwrap_or_else(undivided)
     }
 
-    /// Sums [`Self::bucket_bytes`] over all buckets whose names start with `beginning`.
+    /// Sums [`Self::bucket_bytes`] over all buckets whose names start with `beginning`. The records of
+    /// transactions belong to none.
     pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
         let name = bucket_metadata_name(beginning.as_bytes());
         let records: u64 = self.shards().map(|shard| shard.bucket_bytes_from(&name, u64::MAX)).sum::<Option<_>>()?;
-        Some(records + self.index_bytes(|bucket| bucket.starts_with(beginning)))
+        let internal = if beginning.is_empty() { self.bucket_bytes(RECORDS_BUCKET)? } else { 0 };
+        Some(records.saturating_sub(internal) + self.index_bytes(|bucket| bucket.starts_with(beginning)))
     }
 }
 

@@ -110,11 +110,12 @@ impl RecordChange {
     }
 
     /// Whether an index or a ranking may depend on it. Overwrites of plain keys concern neither, unless they
-    /// delete the key or bring it back, or its bucket has a secondary index.
+    /// delete the key or bring it back, reserve or release it for transactions, or its bucket has a secondary index.
     pub(crate) fn matters(before: Option<&Bytes>, after: Option<&Bytes>, secondary: &Catalog) -> bool {
         before.zip(after).is_none_or(|(before, after)| {
             record::bucket(after).is_some_and(|name| is_items_name(name) || !secondary.of_bucket(name).is_empty())
                 || record::is_tombstone(before) != record::is_tombstone(after)
+                || record::has_intents(before) != record::has_intents(after)
         })
     }
 }
@@ -198,7 +199,9 @@ impl Scope {
             None => ([&prefix, sort_key].concat(), if marker.marks_plain && record.is_plain { PLAIN } else { &[] }),
         };
         let is_live = record.live_at(marker.pruned_until.max(EXPIRES_EMPTIED)) > 0;
-        let value = is_live.then(|| seal(&key, &[&store_key.0, &record.expires.to_le_bytes(), end]));
+        // An intent may outlive the value that it replaces.
+        let expires = if record.has_intents { 0 } else { record.expires };
+        let value = is_live.then(|| seal(&key, &[&store_key.0, &expires.to_le_bytes(), end]));
         Some((key, value))
     }
 

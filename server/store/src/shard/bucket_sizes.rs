@@ -11,7 +11,7 @@
 use std::{collections::BTreeMap, ops::ControlFlow, sync::atomic::Ordering};
 
 use dynamo::{
-    ident::{StoreKey, is_bucket_name},
+    ident::{RECORDS_BUCKET, StoreKey, is_bucket_name},
     layout::bucket_of,
     record,
 };
@@ -68,7 +68,7 @@ impl BucketSizes {
         let entry_bytes = |record: Option<&[u8]>| bytes(record.filter(|record| !record::is_tombstone(record)));
         // A damaged record's bucket name may be garbage, in which case no sum includes the record.
         let bucket = after.or(before).and_then(record::bucket).map(bucket_of);
-        if let Some(bucket) = bucket.filter(|bucket| is_bucket_name(bucket)) {
+        if let Some(bucket) = bucket.filter(|bucket| is_bucket_name(bucket) || *bucket == RECORDS_BUCKET.as_bytes()) {
             self.add(
                 bucket,
                 Sums { bytes: bytes(after) - bytes(before), entry_bytes: entry_bytes(after) - entry_bytes(before) },

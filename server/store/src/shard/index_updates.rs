@@ -119,7 +119,7 @@ fn update_entry(
     RecordChange { key, before, after }: &RecordChange,
 ) -> Result<bool, ReadError> {
     let [before, after] = [before, after].map(|it| it.as_ref().and_then(|it| record::summary(key, it).ok()));
-    let outline = |it: Summary<'_>| (it.live > 0, it.expires, it.is_plain && marker.marks_plain);
+    let outline = |it: Summary<'_>| (it.live > 0, it.has_intents, it.expires, it.is_plain && marker.marks_plain);
     if before.zip(after).is_some_and(|(old, new)| outline(old) == outline(new)) {
         return Ok(true);
     }

@@ -19,7 +19,7 @@ use dynamo::{
 use schema::bucket_report::{Cursor, DropPage};
 use server::worker::region_handle::Message;
 
-use super::{BucketPages, PAGE_DELETES_MAX, continue_if};
+use super::{BucketPages, PAGE_OPERATIONS_MAX, continue_if};
 use crate::host::NodeHost;
 
 /// Size limit for the records in a page: the same as for a client's batch.
@@ -124,7 +124,7 @@ impl BucketPages {
 
 impl Page {
     fn has_room(&self) -> bool {
-        self.addresses.len() < PAGE_DELETES_MAX && self.bytes < PAGE_BYTES
+        self.addresses.len() < PAGE_OPERATIONS_MAX && self.bytes < PAGE_BYTES
     }
 }
 

@@ -190,7 +190,7 @@ impl Admin {
         let is_owner = self.owns(view);
         let held = match is_owner.then(|| self.held(address, view)).transpose()? {
             Some(InspectedRecord::Record(bytes)) => {
-                InspectedRecord::Record(record::without_guard(&address.store_key, bytes))
+                InspectedRecord::Record(record::as_inspected(&address.store_key, bytes))
             }
             other => other.unwrap_or(InspectedRecord::Absent),
         };
@@ -219,7 +219,7 @@ impl Admin {
     fn hints(&self, address: &Address) -> Result<Vec<(NodeId, InspectedRecord)>, Failure> {
         let kept = self.driver.node.store.hints().hints_for_key(&address.store_key)?;
         let verified = |record: Bytes| match record::verify(&address.store_key, &record) {
-            Ok(_) => InspectedRecord::Record(record::without_guard(&address.store_key, record)),
+            Ok(_) => InspectedRecord::Record(record::as_inspected(&address.store_key, record)),
             Err(_) => InspectedRecord::Corrupt,
         };
         Ok(kept.into_iter().map(|(target, record)| (target, verified(record))).collect())

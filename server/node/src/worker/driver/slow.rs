@@ -25,7 +25,7 @@ use crate::{
     process::clock::wall_ms,
     range_reads::FOR_CLIENTS,
     worker::{
-        operation_metrics::Ending,
+        operation_metrics::{Ending, Kind},
         request::{Request, Target},
     },
 };
@@ -105,9 +105,12 @@ impl Driver {
         took: Duration,
     ) {
         let Target::Key(address) = request.target else { return };
+        if address.is_reserved() {
+            return;
+        }
         let known = self.ring_snapshot();
         let forwarded_to = client.forwards.iter().find(|(operation, _)| *operation == at);
-        let timing = Timing {
+        let mut timing = Timing {
             queue_ms: client.started.map_or(0, |started| started.since(self.node.clock.tick_of(client.began))),
             index_ms: 0,
             stall_ms: self.stall_ms(client.began),
@@ -116,8 +119,17 @@ impl Driver {
                 client.late_answers.iter().find(|late| (late.operation, late.node) == (at, node)).map(|late| late.after)
             }),
         };
+        // A commit is shown under its first key, but has waited for the owners of all.
+        let is_commit = request.asked.kind == Kind::Commit;
+        if is_commit {
+            timing.replicas.clear();
+        }
         let ending = Ending::of(request.asked.kind, &reply.outcome);
-        let slow = self.describe_slow(request, client.identity.as_deref(), (took, timing), (ending, client.operations));
+        let mut slow =
+            self.describe_slow(request, client.identity.as_deref(), (took, timing), (ending, client.operations));
+        if is_commit && slow.cause == Cause::Read {
+            slow.cause = Cause::Node;
+        }
         if let Some(left_out) = self.slow_log.take(Instant::now()) {
             let outcome = match &reply.outcome {
                 Outcome::Found { .. } => "found",

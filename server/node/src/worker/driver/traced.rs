@@ -43,7 +43,7 @@ impl Driver {
         if operations.len() > 1 {
             span.note("db.operation.batch.size", operations.len() as i64);
         }
-        if let Ok(Operation { address, .. }) = first.as_deref() {
+        if let Ok(address) = first.as_deref().map(Operation::shown_address) {
             span.describe("db.collection.name", String::from_utf8_lossy(address.bucket_name()).into_owned());
         }
         Some(span)
