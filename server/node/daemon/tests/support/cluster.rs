@@ -209,6 +209,8 @@ impl Client {
             kv_capnp::operation::Increment(_)
             | kv_capnp::operation::BoundedIncrement(_)
             | kv_capnp::operation::Idempotent(_)
+            | kv_capnp::operation::Commit(_)
+            | kv_capnp::operation::Step(_)
             | kv_capnp::operation::Update(_)
             | kv_capnp::operation::Touch(_) => {
                 panic!("it has no call of its own")
