@@ -17,14 +17,15 @@ use napi_derive::napi;
 use quorate::{
     Bucket, Error,
     bridge::{
-        self, Answer, CallOptions, Ended, Lease, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket, Update,
+        self, Answer, CallOptions, Ended, Lease, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket,
+        TransactionAction, Update,
     },
 };
 
 use crate::{
     failure::Failure,
     reply::Writer,
-    request::{self, RequestKind, Target},
+    request::{self, Action, RequestKind, Target},
     ring::Ring,
     session,
     settings::ConnectOptions,
@@ -195,6 +196,11 @@ impl Native {
             let request = request::read(&mut rest).map_err(|_| misused())?;
             let call = match request.want {
                 RequestKind::Call(call) => call,
+                RequestKind::Commit(actions, idempotency_key) => {
+                    let connected = self.connected()?;
+                    let actions = actions.into_iter().map(|action| connected.action(action));
+                    Request::Commit(actions.collect::<napi::Result<_>>()?, idempotency_key)
+                }
                 RequestKind::Refused(error) => {
                     self.refuse(request.token, Some(error));
                     continue;
@@ -445,6 +451,13 @@ impl Native {
 }
 
 impl Connected {
+    fn action(&mut self, action: Action) -> napi::Result<TransactionAction> {
+        let Action { target, is_each_quorum, key, kind, context, if_absent, ttl } = action;
+        let bucket = self.bucket(&target)?.clone();
+        let bucket = if is_each_quorum { bucket.each_quorum() } else { bucket };
+        Ok(TransactionAction { bucket, key, kind, context, if_absent, ttl })
+    }
+
     fn bucket(&mut self, target: &Target) -> napi::Result<&Bucket> {
         if self.target != *target {
             let Target { bucket, trace, session, max_staleness, group, expires_at } = target;

@@ -203,6 +203,8 @@ impl Writer {
         let (need, got) = error.need_and_got().unwrap_or_default();
         self.bytes.put_u8(need);
         self.bytes.put_u8(got);
+        // A transaction has at most 100 actions.
+        self.bytes.put_u8(error.failed_action().map_or(0, |index| index as u8 + 1));
         Kind::Failed
     }
 

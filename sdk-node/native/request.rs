@@ -6,14 +6,14 @@ use bytes::{Buf, Bytes};
 use quorate::{
     Consistency, Context, Error, IndexOptions, Level, Segment,
     bridge::{
-        self, AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, IndexCall, ListOptions, PutEntry, Request,
-        ScanOptions, WatchOptions,
+        self, ActionKind, AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, IndexCall, ListOptions,
+        PutEntry, Request, ScanOptions, WatchOptions,
     },
     types::{Edit, Kind},
 };
 
 use crate::{
-    codes::{Change, DataType, HeaderField, Opcode},
+    codes::{Change, DataType, HeaderField, Opcode, Verb},
     settings::milliseconds,
 };
 
@@ -74,12 +74,25 @@ impl Target {
     }
 }
 
+/// An action of a transaction, whose bucket is still to be looked up.
+pub(crate) struct Action {
+    pub(crate) target: Target,
+    pub(crate) is_each_quorum: bool,
+    pub(crate) key: Bytes,
+    pub(crate) kind: ActionKind,
+    pub(crate) context: Option<Context>,
+    pub(crate) if_absent: bool,
+    pub(crate) ttl: Option<Duration>,
+}
+
 /// The kind of a request.
 pub(crate) enum RequestKind {
     /// A call with one answer.
     Call(Request),
     /// A call with an invalid argument.
     Refused(Error),
+    /// The commit of a transaction, with its idempotency key.
+    Commit(Vec<Action>, Option<Bytes>),
     /// A request to acquire a lock.
     Lock { entry: PutEntry, wait: Duration, auto_renew: bool },
     /// A multi-step update of a key, with an optional TTL for its result.
@@ -117,16 +130,8 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Call, Malformed> {
     };
     let counts = [rest.try_get_u8()?, rest.try_get_u8()?, rest.try_get_u8()?];
     let fields = rest.try_get_u16_le()?;
-    let has = |field: HeaderField| fields & field as u16 != 0;
     let options = CallOptions::new(level, counts, milliseconds(rest.try_get_f64_le()?));
-    let target = Target {
-        bucket: text(rest)?,
-        trace: has(HeaderField::Trace).then(|| text(rest)).transpose()?,
-        session: if has(HeaderField::Session) { rest.try_get_u32_le()? } else { 0 },
-        max_staleness: if has(HeaderField::MaxStaleness) { time(rest)? } else { None },
-        group: has(HeaderField::Group).then(|| text(rest)).transpose()?,
-        expires_at: has(HeaderField::ExpiresAt).then(|| date(rest)).transpose()?,
-    };
+    let target = target(rest, fields.into())?;
     let want = decode(opcode, rest, &options)?;
     if rest.has_remaining() {
         return Err(Malformed);
@@ -135,6 +140,43 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Call, Malformed> {
 }
 
 include!("generated/requests.rs");
+
+/// Decodes a bucket's name and the optional `fields` that follow it.
+fn target(rest: &mut Bytes, fields: usize) -> Result<Target, Malformed> {
+    let has = |field: HeaderField| fields & field as usize != 0;
+    Ok(Target {
+        bucket: text(rest)?,
+        trace: has(HeaderField::Trace).then(|| text(rest)).transpose()?,
+        session: if has(HeaderField::Session) { rest.try_get_u32_le()? } else { 0 },
+        max_staleness: if has(HeaderField::MaxStaleness) { time(rest)? } else { None },
+        group: has(HeaderField::Group).then(|| text(rest)).transpose()?,
+        expires_at: has(HeaderField::ExpiresAt).then(|| date(rest)).transpose()?,
+    })
+}
+
+fn action(rest: &mut Bytes) -> Result<Action, Malformed> {
+    let (level, fields) = (count(rest)?, count(rest)?);
+    Ok(Action {
+        target: target(rest, fields)?,
+        is_each_quorum: level == usize::from(EACH_QUORUM),
+        key: text(rest)?,
+        context: context(rest)?,
+        if_absent: count(rest)? != 0,
+        ttl: time(rest)?,
+        kind: match Verb::from_code(count(rest)?).ok_or(Malformed)? {
+            Verb::Check => ActionKind::Check,
+            Verb::Put => ActionKind::Put(text(rest)?),
+            Verb::Delete => ActionKind::Delete,
+            Verb::Increment => {
+                ActionKind::Increment { by: rest.try_get_i64_le()?, minimum: bound(rest)?, maximum: bound(rest)? }
+            }
+        },
+    })
+}
+
+fn bound(rest: &mut Bytes) -> Result<Option<i64>, Malformed> {
+    Ok(list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop())
+}
 
 fn put(rest: &mut Bytes) -> Result<PutEntry, Malformed> {
     let (key, value, context) = (text(rest)?, text(rest)?, context(rest)?);

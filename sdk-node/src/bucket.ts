@@ -18,7 +18,7 @@ import { Index, type IndexInfo, readIndexes } from './indexes.js';
 import type { Json } from './json.js';
 import { acquire } from './lock.js';
 import type { Lock } from './lock.js';
-import { checkedSignal, integer, itemCount, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wellFormed, wrongType } from './options.js';
+import { bound, checkedSignal, integer, itemCount, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wellFormed, wrongType } from './options.js';
 import type {
   BatchOptions,
   BucketOptions,
@@ -617,10 +617,6 @@ export class Group<T = Buffer> extends Keyspace<T> {
 /** Whether a further element of a `[key, value]` pair is meant to change the put. */
 function isPutOption(extra: unknown): boolean {
   return extra instanceof Context || (extra instanceof Object && ('context' in extra || 'ttlMs' in extra));
-}
-
-function bound(name: string, value: number | bigint | undefined): bigint | undefined {
-  return value === undefined || value === null ? undefined : integer(name, value);
 }
 
 function readExists(reply: Reply): boolean {

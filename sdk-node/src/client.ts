@@ -32,6 +32,7 @@ import type {
 import type { ScanPosition } from './page.js';
 import { readValues } from './reply.js';
 import { settingsOf } from './request.js';
+import { Transaction, type TransactionOptions } from './transaction.js';
 import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
@@ -168,6 +169,18 @@ export class Client extends Bucket {
   bucket<T>(name: string, options: BucketOptions<T> = {}): Bucket<T> {
     BUCKET_OPTIONS.check(options);
     return new Bucket(this.bridge, name, options);
+  }
+
+  /**
+   * Begins to build a transaction: changes of several keys in strong buckets that take effect together or not at all.
+   *
+   * ```ts
+   * const order = db.transaction({ idempotencyKey: id }).put(orders, id, '2 teas', { ifAbsent: true });
+   * await order.increment(stock, 'tea', -2, { minimum: 0 }).commit();
+   * ```
+   */
+  transaction(options?: TransactionOptions): Transaction {
+    return new Transaction(this, options);
   }
 
   /**

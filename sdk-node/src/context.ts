@@ -7,6 +7,9 @@ import { inspect, types } from 'node:util';
 
 import { native, orThrow } from './native.js';
 
+/** The contexts of reads that found no value. Their bytes can't tell: those stay the same when a value expires. */
+const OF_ABSENT_KEYS = new WeakSet<Context>();
+
 /**
  * A causal context: an opaque token that identifies the versions of a key that a read returned.
  *
@@ -79,6 +82,17 @@ export class Context {
   /** The bytes without a copy, for requests. @internal */
   static bytesOf(context: Context): Buffer {
     return context.bytes;
+  }
+
+  /** Marks the context of a read that found no value. @internal */
+  static ofAbsentKey(context: Context): Context {
+    OF_ABSENT_KEYS.add(context);
+    return context;
+  }
+
+  /** The context as a transaction's condition. @internal */
+  static condition(context: Context): Context {
+    return OF_ABSENT_KEYS.has(context) ? Context.ABSENT : context;
   }
 
   /** The context of a reply. @internal */

@@ -79,6 +79,26 @@ export class TooManySiblingsError extends QuorateError {}
  */
 export class ConflictError extends QuorateError {}
 
+/** A condition of a transaction was false, so none of its actions took effect. */
+export class ConditionError extends ConflictError {
+  /** The position of the action in the transaction, from 0. If several conditions were false, that of the first. */
+  readonly index: number;
+  /** The name of the action's bucket. */
+  readonly bucket: string;
+  /** The group, if the key is an item of one. */
+  readonly group: Buffer | undefined;
+  /** The action's key: the string that was passed, or a copy of the bytes. */
+  readonly key: string | Buffer;
+
+  constructor(message: string, details: ErrorDetails & Partial<Pick<ConditionError, 'index' | 'bucket' | 'group' | 'key'>>) {
+    super(message, details);
+    this.index = details.index ?? 0;
+    this.bucket = details.bucket ?? '';
+    this.group = details.group;
+    this.key = details.key ?? '';
+  }
+}
+
 /** A single value was requested, but the key has siblings. Merge them, or use `update`. */
 export class SiblingsError extends QuorateError {}
 

@@ -214,7 +214,7 @@ export class Absent {
   constructor(reply: Reply, names: NodeNames) {
     this.#reply = reply;
     this.#names = names;
-    this.context = readContext(reply.rewound());
+    this.context = Context.ofAbsentKey(readContext(reply.rewound()));
   }
 
   /** The receipt, which lists the nodes that responded. */

@@ -40,6 +40,8 @@ export { Ranking } from './ranking.js';
 export type { Neighbors, RankingPage, TopOptions } from './ranking.js';
 export * as resolvers from './resolvers.js';
 export { Session } from './session.js';
+export { Transaction } from './transaction.js';
+export type { CheckCondition, CommitOptions, DeleteActionOptions, IncrementActionOptions, PutActionOptions, TransactionOptions } from './transaction.js';
 export { Watch } from './watch.js';
 export type { Change } from './watch.js';
 export type { Explanation, NodeEvent, NodeStats, Pings, Ring, RingNode, Stats, TopologyEvent } from './view.js';

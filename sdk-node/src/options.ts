@@ -445,6 +445,11 @@ export function integer(name: string, amount: number | bigint): bigint {
   return BigInt(amount);
 }
 
+/** The minimum or maximum of an increment, if it has one. */
+export function bound(name: string, value: number | bigint | undefined): bigint | undefined {
+  return value === undefined || value === null ? undefined : integer(name, value);
+}
+
 /** A number of items to return. */
 export function itemCount(name: string, count: number): number {
   if (count !== Infinity && (!Number.isInteger(count) || count < 0)) {

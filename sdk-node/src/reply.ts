@@ -4,7 +4,7 @@
  */
 
 import { errorOfKind } from './kinds.js';
-import type { QuorateError } from './errors.js';
+import { ConditionError, type QuorateError } from './errors.js';
 import type { Kind } from './generated/codes.js';
 
 /** Replaces an unknown node, or the length of missing text. */
@@ -139,7 +139,9 @@ export class Reply {
     const story = { attempts: this.u32(), elapsedMs: this.f64(), node: this.text() };
     const [need, got] = [this.u8(), this.u8()];
     const counts = need > 0 ? { need, got } : {};
-    return errorOfKind(kind, message, { code, ...flags, ...story, ...counts });
+    const details = { code, ...flags, ...story, ...counts };
+    const index = this.u8() - 1;
+    return index < 0 ? errorOfKind(kind, message, details) : new ConditionError(message, { ...details, index });
   }
 
   #utf8(length: number): string {

@@ -5,7 +5,7 @@
 
 import { types } from 'node:util';
 
-import { type Change, HeaderField, type Opcode } from './generated/codes.js';
+import { type Change, HeaderField, type Opcode, type Verb } from './generated/codes.js';
 import { type Arguments, ENCODERS } from './generated/requests.js';
 import { contextBytes, itemCount, levelNumber, milliseconds, replicas, wellFormed, wrongType } from './options.js';
 import type { DeleteOptions, Key, PutOptions, ReadOptions, ScanOptions, Value, WriteOptions } from './options.js';
@@ -85,6 +85,20 @@ export interface Delete {
 
 /** A change to a counter, set or map. */
 export type Edit = readonly [change: Change, name?: string, argument?: string | bigint];
+
+/** An action of a transaction. */
+export interface Action {
+  readonly bucket: Defaults;
+  readonly key: Key;
+  readonly context: Buffer | undefined;
+  readonly ifAbsent: boolean;
+  readonly ttlMs: number;
+  readonly verb: Verb;
+  /** Only a put has one. */
+  readonly value?: Value;
+  /** Only an increment has one. */
+  readonly increment?: { readonly by: bigint; readonly bounds: readonly [minimum: bigint | undefined, maximum: bigint | undefined] };
+}
 
 // The following functions read the arguments of the application. They run before the request is started: an iterator or a getter may
 // make calls itself, or abort others, and must not write into a request that is being written.
@@ -228,7 +242,7 @@ export class RequestWriter {
 
   /** Writes a request, replacing one that was not completed. */
   begin<O extends Opcode>(opcode: O, settings: Settings, args: Arguments[O]): void {
-    const { name, group, expiresAt, level, r, w, n = 0, timeoutMs, trace, session, maxStalenessMs } = settings;
+    const { level, r, w, n = 0, timeoutMs } = settings;
     const start = this.#start;
     this.#at = start;
     this.#reserve(HEADER_BYTES);
@@ -238,32 +252,10 @@ export class RequestWriter {
     view.setUint8(start + R_AT, r);
     view.setUint8(start + W_AT, w);
     view.setUint8(start + N_AT, n);
-    const fields =
-      (trace === undefined ? 0 : HeaderField.Trace) |
-      (session === undefined ? 0 : HeaderField.Session) |
-      (maxStalenessMs === 0 ? 0 : HeaderField.MaxStaleness) |
-      (group === undefined ? 0 : HeaderField.Group) |
-      (expiresAt === undefined ? 0 : HeaderField.ExpiresAt);
-    view.setUint16(start + FLAGS_AT, fields, true);
+    view.setUint16(start + FLAGS_AT, fieldsOf(settings), true);
     view.setFloat64(start + TIMEOUT_AT, timeoutMs, true);
     this.#at = start + HEADER_BYTES;
-    this.#bytes(name);
-    if (trace !== undefined) {
-      this.#bytes(trace);
-    }
-    if (session !== undefined) {
-      this.#u32(session.native.number);
-      this.#sessions.add(session);
-    }
-    if (maxStalenessMs > 0) {
-      this.time(maxStalenessMs);
-    }
-    if (group !== undefined) {
-      this.#bytes(group);
-    }
-    if (expiresAt !== undefined) {
-      this.time(expiresAt);
-    }
+    this.#target(settings);
     ENCODERS[opcode](this, args);
   }
 
@@ -371,6 +363,48 @@ export class RequestWriter {
     this.#context(context);
   }
 
+  /** Adds an action of a transaction. */
+  action({ bucket, key, context, ifAbsent, ttlMs, verb, value, increment }: Action): void {
+    this.count(bucket.level);
+    this.count(fieldsOf(bucket));
+    this.#target(bucket);
+    this.text(key);
+    this.#context(context);
+    this.count(ifAbsent ? 1 : 0);
+    this.time(ttlMs);
+    this.count(verb);
+    if (value !== undefined) {
+      this.text(value);
+    }
+    if (increment !== undefined) {
+      this.integer(increment.by);
+      for (const bound of increment.bounds) {
+        this.optional(bound, (number) => this.integer(number));
+      }
+    }
+  }
+
+  /** Adds a bucket's name, and the fields that {@link fieldsOf} announces. */
+  #target({ name, trace, session, maxStalenessMs, group, expiresAt }: Defaults): void {
+    this.#bytes(name);
+    if (trace !== undefined) {
+      this.#bytes(trace);
+    }
+    if (session !== undefined) {
+      this.#u32(session.native.number);
+      this.#sessions.add(session);
+    }
+    if (maxStalenessMs > 0) {
+      this.time(maxStalenessMs);
+    }
+    if (group !== undefined) {
+      this.#bytes(group);
+    }
+    if (expiresAt !== undefined) {
+      this.time(expiresAt);
+    }
+  }
+
   #context(context: Buffer | undefined): void {
     if (context === undefined) {
       this.#u32(NO_CONTEXT);
@@ -405,6 +439,17 @@ export class RequestWriter {
     this.#buffer = buffer;
     this.#view = viewOf(buffer);
   }
+}
+
+/** The flags of the optional fields that follow a bucket's name. */
+function fieldsOf({ trace, session, maxStalenessMs, group, expiresAt }: Defaults): number {
+  return (
+    (trace === undefined ? 0 : HeaderField.Trace) |
+    (session === undefined ? 0 : HeaderField.Session) |
+    (maxStalenessMs === 0 ? 0 : HeaderField.MaxStaleness) |
+    (group === undefined ? 0 : HeaderField.Group) |
+    (expiresAt === undefined ? 0 : HeaderField.ExpiresAt)
+  );
 }
 
 function viewOf(buffer: Buffer): DataView {

@@ -9,8 +9,8 @@ use pyo3::{Bound, Py, PyAny, PyResult, PyTraverseError, PyVisit, Python, pyclass
 use quorate::{
     IndexOptions,
     bridge::{
-        AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, IndexCall, ListOptions, LockCall, PutEntry,
-        Request, ScanOptions, WatchOptions,
+        ActionKind, AdapterCall, BucketCall, CallOptions, DeleteEntry, GroupCall, IndexCall, ListOptions, LockCall,
+        PutEntry, Request, ScanOptions, TransactionAction, WatchOptions,
     },
 };
 
@@ -26,6 +26,7 @@ use crate::{
     log,
     scanned::{ScanPages, Update},
     session::Session,
+    transaction::{self, Action},
     values,
 };
 
@@ -180,6 +181,41 @@ macro_rules! methods {
                 let lock = self.0.native()?.lock(argument::data(key, "key")?, ttl).wait(wait).auto_renew(auto_renew);
                 let lock = holder.into_iter().fold(lock, quorate::LockRequest::holder);
                 Ok(LockHandle(ProcessBound::new(lock.begin())))
+            }
+
+            /// The operand is the value of a put, or the amount of an increment.
+            #[pyo3(signature = (verb, key, operand, context, if_absent, minimum, maximum, ttl, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn action(
+                &self,
+                verb: &str,
+                key: &Bound<'_, PyAny>,
+                operand: &Bound<'_, PyAny>,
+                context: Optional<'_, '_>,
+                if_absent: bool,
+                minimum: Optional<'_, '_>,
+                maximum: Optional<'_, '_>,
+                ttl: Optional<'_, '_>,
+            ) -> PyResult<Action> {
+                let kind = match verb {
+                    "check" => ActionKind::Check,
+                    "put" => ActionKind::Put(self.0.format().encode(operand, "value")?),
+                    "delete" => ActionKind::Delete,
+                    "increment" => ActionKind::Increment {
+                        by: argument::integer(operand, "by")?,
+                        minimum: minimum.map(|bound| argument::integer(bound, "minimum")).transpose()?,
+                        maximum: maximum.map(|bound| argument::integer(bound, "maximum")).transpose()?,
+                    },
+                    _ => return Err(error::unforeseen(key.py(), "unknown action")),
+                };
+                Ok(Action(ProcessBound::new(TransactionAction {
+                    bucket: self.0.native()?.clone(),
+                    key: argument::data(key, "key")?,
+                    kind,
+                    context: argument::context(context)?,
+                    if_absent,
+                    ttl: argument::duration(ttl, "ttl")?,
+                })))
             }
 
             #[pyo3(signature = (key, ttl, level, r, w, n, timeout, /))]

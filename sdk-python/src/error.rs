@@ -20,7 +20,7 @@ include!("generated/errors.rs");
 pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let (need, got) = error.need_and_got().unzip();
     let story = (
-        error.kind(),
+        if error.failed_action().is_some() { "Condition" } else { error.kind() },
         error.to_string(),
         error.code(),
         error.message(),
@@ -32,7 +32,11 @@ pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'
         need,
         got,
     );
-    built(py, story)
+    let exception = built(py, story)?;
+    if let Some(index) = error.failed_action() {
+        exception.setattr("index", index)?;
+    }
+    Ok(exception)
 }
 
 /// Like `exception`, but returns a `PyErr` that a call can raise.

@@ -251,7 +251,7 @@ impl PartialEq for Found {
 
 impl Absent {
     pub(crate) fn new(absent: quorate::Absent, names: &Names, packer: &mut Packer) -> Self {
-        Self { context: detached(&absent.context, packer), proof: Proof::new(absent.receipt, names) }
+        Self { context: detached(&absent.context, packer).of_absent_key(), proof: Proof::new(absent.receipt, names) }
     }
 }
 

@@ -26,6 +26,7 @@ mod packer;
 mod plan;
 mod scanned;
 mod session;
+mod transaction;
 mod updated;
 mod values;
 
@@ -53,6 +54,7 @@ mod _native {
         plan::{Plan, inexact_numbers},
         scanned::{ScanPages, Scanned, Update},
         session::Session,
+        transaction::Action,
         updated::Updated,
     };
 

@@ -53,7 +53,7 @@ REPLACEMENTS: tuple[tuple[str, str], ...] = (
     (r"__aenter__", "__enter__"),
     (r"__aexit__", "__exit__"),
     (r"connect_async", "connect"),
-    (r"Async(Client|Bucket|Group|Index|Keyspace|Handle|Lock|Watch|Feed|Changes|Datatype|Counter|Set|Map|Ranking)", r"\1"),
+    (r"Async(Client|Bucket|Group|Index|Keyspace|Handle|Lock|Watch|Feed|Changes|Datatype|Counter|Set|Map|Ranking|Transaction)", r"\1"),
     (r"anext\(", "next("),
     (r"__aiter__", "__iter__"),
     (r"__anext__", "__next__"),

@@ -48,6 +48,7 @@ mod outbox;
 mod pages;
 mod request;
 mod tasks;
+mod transactions;
 mod waiter;
 
 use std::{
@@ -80,6 +81,7 @@ pub use indexes::IndexCall;
 pub use outbox::Outbox;
 pub use pages::{ScanOptions, ScanPages, WatchOptions, cursor};
 pub use request::{LockCall, Request};
+pub use transactions::{ActionKind, TransactionAction};
 pub use waiter::Waiter;
 
 /// Resets this crate's process-wide state after a `fork`.

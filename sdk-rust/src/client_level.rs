@@ -29,16 +29,13 @@ pub(crate) fn of_write(
     bucket: &[u8],
     has_regions: impl FnOnce() -> bool,
 ) -> Consistency {
+    if str::from_utf8(bucket).is_ok_and(|name| layout.is_strong(name)) {
+        let applies = client.is_each_quorum() && has_regions();
+        return if applies { filled(asked, Consistency::EACH_QUORUM) } else { asked };
+    }
     match overriding_bucket(client, layout, bucket) {
         None => filled(asked, client),
         Some(_) if !client.is_each_quorum() => asked,
-        Some(bucket) if bucket.conflict_rule == ConflictRule::Strong => {
-            if has_regions() {
-                filled(asked, Consistency::EACH_QUORUM)
-            } else {
-                asked
-            }
-        }
         Some(bucket) => {
             filled(asked, Consistency { level: Some(covering_level(bucket.level, bucket.w, layout)), ..client })
         }

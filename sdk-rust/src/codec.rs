@@ -23,7 +23,7 @@ use std::{any::type_name, fmt, marker::PhantomData};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Bucket, Delete, Error, Found, IntoBytes, KeyName, Merged, Put, Stored, Updated, found::Origin};
+use crate::{Bucket, Delete, Error, Found, IntoBytes, Merged, Put, Stored, Updated, found::Origin};
 
 // For the language bindings, whose codecs are not `Codec`s.
 #[doc(hidden)]
@@ -163,7 +163,7 @@ impl<C: Codec> TypedBucket<C> {
         values.iter().map(|bytes| self.decode_at(Some(&origin), bytes)).collect()
     }
 
-    fn encode(&self, value: &C::Value) -> Result<Bytes, Error> {
+    pub(crate) fn encode(&self, value: &C::Value) -> Result<Bytes, Error> {
         let invalid = |why| Error::invalid(format!("the value can't be encoded: {why}; it was not sent"));
         self.codec.encode(value).map_err(invalid)
     }
@@ -225,10 +225,6 @@ impl<T> fmt::Debug for Json<T> {
 }
 
 fn undecodable<T: ?Sized>(origin: Option<&Origin>, why: &dyn fmt::Display) -> Error {
-    let place = origin.map_or_else(String::new, |Origin { bucket, key }| {
-        let KeyName { bucket, group, key } = KeyName::of(str::from_utf8(bucket).unwrap_or_default(), key);
-        let group = group.map_or_else(String::new, |group| format!("group {:?} of ", String::from_utf8_lossy(group)));
-        format!(" of key {:?} in {group}bucket {bucket}", String::from_utf8_lossy(key))
-    });
+    let place = origin.map_or_else(String::new, |origin| format!(" of {origin}"));
     Error::decode(format!("the value{place} can't be decoded as {}: {why}", type_name::<T>()))
 }

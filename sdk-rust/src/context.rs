@@ -1,6 +1,10 @@
 //! The causal context (Dynamo's vector clock): an opaque token that identifies the versions that a read returned.
 
-use std::{fmt, str::FromStr};
+use std::{
+    fmt,
+    hash::{Hash, Hasher},
+    str::FromStr,
+};
 
 use base64::{Engine as _, display::Base64Display, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -15,20 +19,24 @@ const CONTEXT_BYTES_MAX: usize = schema::convert::CONTEXT_BYTES_MAX;
 ///
 /// Pass it to a put or delete to replace exactly those versions. A context is valid only for its own key; nodes reject
 /// it for any other. It is immutable, and its text form is base64url in every client and in the CLI.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Context(Bytes);
+#[derive(Clone)]
+pub struct Context {
+    token: Bytes,
+    /// Whether its read found no value. The token can't tell: it stays the same when a value expires.
+    is_of_absent_key: bool,
+}
 
 impl Context {
     /// The empty context. A put with this context replaces nothing and adds a sibling.
-    pub const EMPTY: Self = Self(Bytes::new());
+    pub const EMPTY: Self = Self::sealed(Bytes::new());
 
     /// The context for put-if-absent: the put fails with [`Error::Conflict`] if the key has a value. Exactly one of
     /// several concurrent writers succeeds. Requires a strong bucket.
-    pub const ABSENT: Self = Self(Bytes::from_static(&token::ABSENT));
+    pub const ABSENT: Self = Self::sealed(Bytes::from_static(&token::ABSENT));
 
     /// Returns the context as bytes, for storage or transmission.
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        &self.token
     }
 
     /// Restores a context from the output of [`Context::as_bytes`]. Nodes validate it when it is used.
@@ -38,32 +46,58 @@ impl Context {
             let message = format!("context: {} bytes, but at most {CONTEXT_BYTES_MAX} are allowed", bytes.len());
             return Err(Error::too_large(message));
         }
-        Ok(Self(bytes))
+        Ok(Self::sealed(bytes))
     }
 
     /// For a write in a strong bucket that depends on the expiry that was read: it also conflicts with a later touch.
     #[doc(hidden)]
     pub fn untouched(&self, expires: u64) -> Self {
-        Self(token::untouched(&self.0, expires))
+        Self::sealed(token::untouched(&self.token, expires))
+    }
+
+    /// Marks it as the context of a read that found no value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_absent_key(self) -> Self {
+        Self { is_of_absent_key: true, ..self }
     }
 
     /// Returns whether this is the empty context.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.token.is_empty()
     }
 
-    pub(crate) fn sealed(token: Bytes) -> Self {
-        Self(token)
+    pub(crate) const fn sealed(token: Bytes) -> Self {
+        Self { token, is_of_absent_key: false }
+    }
+
+    /// Whether a transaction's condition with this context is that the key has no value.
+    pub(crate) fn expects_no_value(&self) -> bool {
+        self.is_of_absent_key || *self == Self::ABSENT
     }
 
     pub(crate) fn into_bytes(self) -> Bytes {
-        self.0
+        self.token
+    }
+}
+
+impl PartialEq for Context {
+    fn eq(&self, other: &Self) -> bool {
+        self.token == other.token
+    }
+}
+
+impl Eq for Context {}
+
+impl Hash for Context {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.token.hash(hasher);
     }
 }
 
 impl fmt::Display for Context {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Base64Display::new(&self.0, &URL_SAFE_NO_PAD).fmt(formatter)
+        Base64Display::new(&self.token, &URL_SAFE_NO_PAD).fmt(formatter)
     }
 }
 

@@ -571,6 +571,7 @@ impl Engine {
             let more_large = large_bytes(entry, answer_bytes);
             let waits_its_turn = !has_room(queue.large_bytes + large, more_large);
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
+            let usual_timeout = usual_timeout + entry.extra_time();
             let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now).max(entry.timeout_min);
             let this = timeout.min(until_deadline);
             let full = tickets.len() >= operations_max && follows_in_call.is_none()

@@ -5,8 +5,10 @@ use std::{fmt, time::Duration};
 
 use dynamo::{
     ident::NameError,
-    operation::{ErrorCode, Failure, describe_uncertainty},
+    operation::{ErrorCode, Failure, Part, describe_uncertainty},
 };
+
+use crate::found::Origin;
 
 /// The error type for all operations. Match on the variant and use the methods for details; message text may change
 /// between releases.
@@ -304,6 +306,14 @@ impl Error {
     pub(crate) fn in_context(mut self, context: &str) -> Self {
         self.details_mut().0.message.insert_str(0, &format!("{context}: "));
         self
+    }
+
+    /// Names the key whose condition was false, if this is the conflict of a commit with these parts.
+    pub(crate) fn with_failed_key(self, parts: &[Part]) -> Self {
+        match self.failed_action().and_then(|index| parts.get(index)) {
+            Some(part) => self.in_context(&Origin::of(&part.address).to_string()),
+            None => self,
+        }
     }
 
     /// Adds the nodes that were tried without success.

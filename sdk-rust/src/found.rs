@@ -1,6 +1,9 @@
 //! The result types of reads and writes: the values found, their causal context, and which nodes responded.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use dynamo::{
@@ -8,7 +11,7 @@ use dynamo::{
     operation::{Address, Outcome, Receipt, Reply, Sibling},
 };
 
-use crate::{Context, Error};
+use crate::{Context, Error, KeyName};
 
 /// The live values of a key. Concurrent versions with identical bytes count as one value.
 ///
@@ -23,7 +26,7 @@ pub struct Found {
     origin: Option<Origin>,
 }
 
-/// The bucket and key that were read.
+/// The bucket and key that an error message names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) bucket: Bytes,
@@ -33,6 +36,14 @@ pub(crate) struct Origin {
 impl Origin {
     pub(crate) fn of(address: &Address) -> Self {
         Self { bucket: address.bucket.clone(), key: address.key.clone() }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let KeyName { bucket, group, key } = KeyName::of(str::from_utf8(&self.bucket).unwrap_or_default(), &self.key);
+        let group = group.map_or_else(String::new, |group| format!("group {:?} of ", String::from_utf8_lossy(group)));
+        write!(formatter, "key {:?} in {group}bucket {bucket}", String::from_utf8_lossy(key))
     }
 }
 
@@ -179,7 +190,9 @@ impl Lookup {
             Outcome::Found { siblings, context } => {
                 Ok(Self::Found(Found::new(distinct(siblings), Context::sealed(context), receipt)))
             }
-            Outcome::NotFound { context } => Ok(Self::Absent(Absent { context: Context::sealed(context), receipt })),
+            Outcome::NotFound { context } => {
+                Ok(Self::Absent(Absent { context: Context::sealed(context).of_absent_key(), receipt }))
+            }
             Outcome::Failed(failure) => Err(Error::from_failure(failure)),
             Outcome::Stored { .. } => Err(Error::internal("a node sent a write reply to a read")),
         }

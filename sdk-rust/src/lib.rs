@@ -129,7 +129,7 @@ pub use request::{Delete, Exists, Get, Put, Touch};
 pub use scan::{Scan, Scanned};
 pub use session::Session;
 pub use submission::Completer;
-pub use transaction::Transaction;
+pub use transaction::{Accepts, Transaction};
 pub use update::{Merged, Updated};
 #[doc(hidden)]
 pub use url::Url;

@@ -27,14 +27,14 @@ pub(crate) struct ReadCache {
     pub(crate) max_staleness: Option<Duration>,
 }
 
-/// A completion callback that caches a read's reply, or invalidates the key after a write, and then passes the result
+/// A completion callback that caches a read's reply, or invalidates the keys of a write, and then passes the result
 /// on.
 struct CacheUpdate {
     shared: Arc<Shared>,
     key: StoreKey,
     /// When the read started; `None` for a write.
     read_at: Option<Instant>,
-    _write: Option<PendingWrite>,
+    writes: Vec<PendingWrite>,
     completer: Arc<dyn Completer>,
 }
 
@@ -59,8 +59,13 @@ impl ReadCache {
             (action, _) if action.is_write() && shared.has_recent_reads() => None,
             _ => return shared.submit(operation, deadline, trace, token, completer),
         };
-        let _write = read_at.is_none().then(|| PendingWrite::new(shared, key));
-        let cache_update = CacheUpdate { shared: Arc::clone(shared), key, read_at, _write, completer };
+        let writes = match operation.action.parts() {
+            _ if read_at.is_some() => Vec::new(),
+            [] => vec![PendingWrite::new(shared, key)],
+            // Checked keys count too, or a transaction that is built from a cached read would fail again and again.
+            parts => parts.iter().map(|part| PendingWrite::new(shared, part.address.store_key)).collect(),
+        };
+        let cache_update = CacheUpdate { shared: Arc::clone(shared), key, read_at, writes, completer };
         shared.submit(operation, deadline, trace, token, Arc::new(cache_update))
     }
 
@@ -106,7 +111,7 @@ impl Completer for CacheUpdate {
             (Some(at), Ok(reply)) => reads.keep(self.key, at, reply),
             (Some(_), Err(_)) => {}
             // Also after an error: the write may have been applied.
-            (None, _) => reads.forget(self.key),
+            (None, _) => self.writes.iter().for_each(|write| reads.forget(write.key)),
         }
         self.completer.complete(token, result);
     }

@@ -1,22 +1,27 @@
 //! Transactions: changes of several strong keys that take effect together or not at all.
 
-use std::time::Duration;
+mod buckets;
+
+use std::{sync::Arc, time::Duration};
 
 use dynamo::{
     ident::idempotency::IdempotencyKey,
     operation::{self, Operation, Part, PartWrite, Precondition},
     reserved,
 };
+use schema::convert::TraceContext;
 
 use crate::{
     Bucket, Client, Context, Error, IntoBytes,
-    request::{self, Request},
+    request::{self, Defaults, Request},
 };
+pub use buckets::Accepts;
 
 /// Checks, puts, deletes and increments of up to 100 distinct keys in strong buckets. Created by
 /// [`Client::transaction`]. Nothing is sent before [`commit`](Self::commit).
 ///
-/// Conditions and TTLs apply to the action before them:
+/// An action names a [`Bucket`], a [`Group`](crate::Group) or a [`TypedBucket`](crate::TypedBucket) of the same client,
+/// whose codec, TTL, trace and `each_quorum` apply. Conditions and TTLs apply to the action before them:
 ///
 /// ```no_run
 /// # async fn example(db: quorate::Client) -> Result<(), quorate::Error> {
@@ -36,6 +41,8 @@ pub struct Transaction {
     options: Bucket,
     parts: Vec<Part>,
     idempotency_key: Option<IdempotencyKey>,
+    /// The trace of the first bucket that has one.
+    trace: Option<TraceContext>,
     /// The first mistake in building it, which the commit reports.
     error: Option<Error>,
 }
@@ -43,18 +50,23 @@ pub struct Transaction {
 impl Client {
     /// Begins to build a [`Transaction`].
     pub fn transaction(&self) -> Transaction {
-        let options = self.bucket(dynamo::ident::BUCKET_DEFAULT);
-        Transaction { options, parts: Vec::new(), idempotency_key: None, error: None }
+        Transaction::new(self)
     }
 }
 
 impl Transaction {
+    pub(crate) fn new(options: &Bucket) -> Self {
+        Self { options: options.clone(), parts: Vec::new(), idempotency_key: None, trace: None, error: None }
+    }
+
     /// Makes the commit safe to repeat for a day, even from another process: a repeat has no effect, and reports the first
     /// outcome. Other actions under the same key are an error.
     pub fn idempotency_key(mut self, key: impl IntoBytes) -> Self {
-        self.idempotency_key = IdempotencyKey::new(&key.into_bytes());
-        let is_valid = self.idempotency_key.is_some();
-        self.require(is_valid, "an idempotency key must not be empty")
+        match request::idempotency_key(&key.into_bytes()) {
+            Ok(key) => self.idempotency_key = Some(key),
+            Err(error) => self.error = self.error.or(Some(error)),
+        }
+        self
     }
 
     /// Sets the timeout of the commit, including retries.
@@ -70,34 +82,38 @@ impl Transaction {
     }
 
     /// Writes a value.
-    pub fn put(self, bucket: &Bucket, key: impl IntoBytes, value: impl IntoBytes) -> Self {
-        self.add(bucket, key, PartWrite::Put { value: value.into_bytes(), ttl_ms: default_ttl(bucket) })
+    pub fn put<V>(self, bucket: &impl Accepts<V>, key: impl IntoBytes, value: V) -> Self {
+        match bucket.to_stored(value) {
+            Ok(value) => self.add(bucket.as_ref(), key, PartWrite::Put { value, ttl_ms: 0 }).with_default_ttl(bucket),
+            Err(error) => self.add(bucket.as_ref(), key, PartWrite::Nothing).failing(Some(error)),
+        }
     }
 
     /// Deletes a key.
-    pub fn delete(self, bucket: &Bucket, key: impl IntoBytes) -> Self {
-        self.add(bucket, key, PartWrite::Delete)
+    pub fn delete(self, bucket: &impl AsRef<Bucket>, key: impl IntoBytes) -> Self {
+        self.add(bucket.as_ref(), key, PartWrite::Delete)
     }
 
-    /// Adds to a number, as [`Bucket::increment`] does. Transactions that increment the same key don't wait for each other.
-    pub fn increment(self, bucket: &Bucket, key: impl IntoBytes, by: i64) -> Self {
-        self.add(
-            bucket,
-            key,
-            PartWrite::Increment { by, minimum: i64::MIN, maximum: i64::MAX, ttl_ms: default_ttl(bucket) },
-        )
+    /// Adds to a number, like [`Bucket::increment`], but returns no sum. An existing number keeps its expiry. Transactions
+    /// that increment the same key don't wait for each other.
+    pub fn increment(self, bucket: &impl AsRef<Bucket>, key: impl IntoBytes, by: i64) -> Self {
+        let increment = PartWrite::Increment { by, minimum: i64::MIN, maximum: i64::MAX, ttl_ms: 0 };
+        self.add(bucket.as_ref(), key, increment).with_default_ttl(bucket)
     }
 
     /// Changes nothing, but requires the key to be as a read with this context found it. With [`Context::ABSENT`], it
     /// must have no value.
-    pub fn check(self, bucket: &Bucket, key: impl IntoBytes, context: &Context) -> Self {
-        self.add(bucket, key, PartWrite::Nothing).context(context)
+    pub fn check(self, bucket: &impl AsRef<Bucket>, key: impl IntoBytes, context: &Context) -> Self {
+        self.add(bucket.as_ref(), key, PartWrite::Nothing).context(context)
     }
 
     /// Requires that the key of the last put or delete has not changed or expired since a read returned this context.
+    ///
+    /// The context of a [`lookup`](crate::Get::lookup) that found nothing requires that the key has no value. Its text or
+    /// bytes don't record that, and never match a key whose value had expired: pass [`Context::ABSENT`] in their place.
     pub fn context(mut self, context: &Context) -> Self {
         let precondition = match reserved::check_context(context.as_bytes()) {
-            _ if *context == Context::ABSENT => Precondition::Absent,
+            _ if context.expects_no_value() => Precondition::Absent,
             Ok(()) if !context.is_empty() => Precondition::Context(context.clone().into_bytes()),
             Ok(()) | Err(_) => return self.require(false, "a context must come from a read of its key"),
         };
@@ -130,9 +146,8 @@ impl Transaction {
     }
 
     /// Sets the TTL of the last put, or that of the number which the last increment may create.
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.error = self.error.or(request::check_ttl(Some(ttl)).err());
-        self.ttl_ms(request::ttl_ms(ttl))
+    pub fn ttl(self, ttl: Duration) -> Self {
+        self.failing(request::check_ttl(Some(ttl)).err()).ttl_ms(request::ttl_ms(ttl))
     }
 
     /// Like [`Self::ttl`], in the form of [`Action`](crate::Action): 0, a duration or a clock.
@@ -150,13 +165,17 @@ impl Transaction {
     ///
     /// After an error that is [`maybe_applied`](Error::maybe_applied), the transaction takes effect wholly or not at all.
     /// Other errors have no effect.
+    ///
+    /// A commit is not ordered among the client's other calls on its keys: await those first, and the commit before later
+    /// ones.
     pub async fn commit(self) -> Result<(), Error> {
-        let (handle, defaults) = (self.options.handle().clone(), self.options.defaults());
-        let Operation { address, action, .. } = self.into_operation()?;
+        let handle = Arc::clone(self.options.handle());
+        let (Operation { address, action, .. }, defaults) = self.into_operation()?;
         Request::new(handle, defaults, address, action).await.map(drop)
     }
 
-    fn into_operation(self) -> Result<Operation, Error> {
+    /// The operation that commits it, and the options of that.
+    pub(crate) fn into_operation(self) -> Result<(Operation, Defaults), Error> {
         self.error.map_or(Ok(()), Err)?;
         let transaction =
             operation::Transaction { parts: self.parts, has_idempotency_key: self.idempotency_key.is_some() };
@@ -165,28 +184,47 @@ impl Transaction {
             Some(key) => key.0,
             None => random_record()?,
         };
-        Ok(transaction.into_operation(record, self.options.defaults().consistency))
+        let own = self.options.defaults();
+        let defaults = Defaults { trace: own.trace.or(self.trace), ..own };
+        Ok((transaction.into_operation(record, defaults.consistency), defaults))
     }
 
-    fn add(mut self, bucket: &Bucket, key: impl IntoBytes, write: PartWrite) -> Self {
+    pub(crate) fn add(mut self, bucket: &Bucket, key: impl IntoBytes, write: PartWrite) -> Self {
+        let defaults = bucket.defaults();
+        if defaults.consistency.is_each_quorum() && write != PartWrite::Nothing {
+            self = self.each_quorum();
+        }
+        self.trace = self.trace.or(defaults.trace);
         self.parts.push(Part { address: bucket.address(key.into_bytes()), precondition: Precondition::None, write });
-        self
+        let is_own = Arc::ptr_eq(&bucket.handle().shared, &self.options.handle().shared);
+        self.require(is_own, "the bucket belongs to another client than the transaction")
+    }
+
+    fn with_default_ttl(self, bucket: &impl AsRef<Bucket>) -> Self {
+        let defaults = bucket.as_ref().defaults();
+        match defaults.ttl {
+            Some(ttl) => self.ttl(ttl),
+            None => self.ttl_ms(defaults.expires_at.unwrap_or(0)),
+        }
     }
 
     fn last_write(&mut self) -> Option<&mut PartWrite> {
         self.parts.last_mut().map(|part| &mut part.write)
     }
 
-    fn require(mut self, holds: bool, rule: &str) -> Self {
-        self.error = self.error.or_else(|| (!holds).then(|| Error::invalid(format!("{rule}; nothing was sent"))));
+    pub(crate) fn require(self, holds: bool, rule: &str) -> Self {
+        self.failing((!holds).then(|| Error::invalid(format!("{rule}; nothing was sent"))))
+    }
+
+    /// Records a mistake in the last action, unless there was an earlier one.
+    fn failing(mut self, error: Option<Error>) -> Self {
+        let in_last = |error: Error| match self.parts.len().checked_sub(1) {
+            Some(index) => error.in_context(&format!("action {index}")),
+            None => error,
+        };
+        self.error = self.error.take().or(error.map(in_last));
         self
     }
-}
-
-/// The TTL that a bucket's handle gives to its writes.
-fn default_ttl(bucket: &Bucket) -> u64 {
-    let defaults = bucket.defaults();
-    defaults.ttl.map(request::ttl_ms).or(defaults.expires_at).unwrap_or(0)
 }
 
 /// Its first byte is even, which keeps it apart from idempotency keys.

@@ -35,23 +35,24 @@ pub(crate) enum Opcode {
     IndexCount = 31,
     Indexes = 32,
     DropIndex = 33,
-    EnsureBucket = 34,
-    ClaimBucket = 35,
-    ClearCache = 36,
-    DiscardEntry = 37,
-    Scan = 38,
-    Watch = 39,
-    Feed = 40,
-    Lock = 41,
-    Update = 42,
-    Ready = 43,
-    Buckets = 44,
-    EmptyBucket = 45,
-    DropBucket = 46,
-    Explain = 47,
-    Stats = 48,
-    Ping = 49,
-    Close = 50,
+    Commit = 34,
+    EnsureBucket = 35,
+    ClaimBucket = 36,
+    ClearCache = 37,
+    DiscardEntry = 38,
+    Scan = 39,
+    Watch = 40,
+    Feed = 41,
+    Lock = 42,
+    Update = 43,
+    Ready = 44,
+    Buckets = 45,
+    EmptyBucket = 46,
+    DropBucket = 47,
+    Explain = 48,
+    Stats = 49,
+    Ping = 50,
+    Close = 51,
 }
 
 impl Opcode {
@@ -91,23 +92,24 @@ impl Opcode {
             31 => Some(Self::IndexCount),
             32 => Some(Self::Indexes),
             33 => Some(Self::DropIndex),
-            34 => Some(Self::EnsureBucket),
-            35 => Some(Self::ClaimBucket),
-            36 => Some(Self::ClearCache),
-            37 => Some(Self::DiscardEntry),
-            38 => Some(Self::Scan),
-            39 => Some(Self::Watch),
-            40 => Some(Self::Feed),
-            41 => Some(Self::Lock),
-            42 => Some(Self::Update),
-            43 => Some(Self::Ready),
-            44 => Some(Self::Buckets),
-            45 => Some(Self::EmptyBucket),
-            46 => Some(Self::DropBucket),
-            47 => Some(Self::Explain),
-            48 => Some(Self::Stats),
-            49 => Some(Self::Ping),
-            50 => Some(Self::Close),
+            34 => Some(Self::Commit),
+            35 => Some(Self::EnsureBucket),
+            36 => Some(Self::ClaimBucket),
+            37 => Some(Self::ClearCache),
+            38 => Some(Self::DiscardEntry),
+            39 => Some(Self::Scan),
+            40 => Some(Self::Watch),
+            41 => Some(Self::Feed),
+            42 => Some(Self::Lock),
+            43 => Some(Self::Update),
+            44 => Some(Self::Ready),
+            45 => Some(Self::Buckets),
+            46 => Some(Self::EmptyBucket),
+            47 => Some(Self::DropBucket),
+            48 => Some(Self::Explain),
+            49 => Some(Self::Stats),
+            50 => Some(Self::Ping),
+            51 => Some(Self::Close),
             _ => None,
         }
     }
@@ -195,6 +197,27 @@ impl Change {
             2 => Some(Self::Increment),
             3 => Some(Self::Remove),
             4 => Some(Self::Clear),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Verb {
+    Check = 0,
+    Put = 1,
+    Delete = 2,
+    Increment = 3,
+}
+
+impl Verb {
+    #[allow(dead_code)]
+    pub(crate) fn from_code(code: usize) -> Option<Self> {
+        match code {
+            0 => Some(Self::Check),
+            1 => Some(Self::Put),
+            2 => Some(Self::Delete),
+            3 => Some(Self::Increment),
             _ => None,
         }
     }

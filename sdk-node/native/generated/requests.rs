@@ -28,7 +28,7 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions) -> Result<Req
             RequestKind::from(Request::CompareAndSet(put, expected))
         }
         Opcode::Increment => {
-            let (key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number, idempotency_key,) = (text(rest)?, rest.try_get_i64_le()?, list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), list(rest, |rest| Ok(rest.try_get_i64_le()?))?.pop(), time(rest)?, time(rest)?, count(rest)? != 0, list(rest, text)?.pop(),);
+            let (key, by, minimum, maximum, ttl_if_new, bucket_ttl, is_number, idempotency_key,) = (text(rest)?, rest.try_get_i64_le()?, bound(rest)?, bound(rest)?, time(rest)?, time(rest)?, count(rest)? != 0, list(rest, text)?.pop(),);
             RequestKind::from(Request::Increment { key, by, bounds: (minimum, maximum), ttl_if_new, bucket_ttl, magnitude_max: is_number.then_some(SAFE_INTEGER_MAX) }.once(idempotency_key))
         }
         Opcode::Touch => {
@@ -134,6 +134,10 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions) -> Result<Req
         Opcode::DropIndex => {
             let (name,) = (string(rest)?,);
             RequestKind::from(Request::Index(IndexCall::Drop(name)))
+        }
+        Opcode::Commit => {
+            let (actions, idempotency_key,) = (list(rest, action)?, list(rest, text)?.pop(),);
+            RequestKind::from(RequestKind::Commit(actions, idempotency_key))
         }
         Opcode::EnsureBucket => {
             let (conflict_rule, max_bytes, when_full, compression, feed, protection, indexes,) = (list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(), list(rest, string)?.pop(),);

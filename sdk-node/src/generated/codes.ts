@@ -34,23 +34,24 @@ export enum Opcode {
     IndexCount = 31,
     Indexes = 32,
     DropIndex = 33,
-    EnsureBucket = 34,
-    ClaimBucket = 35,
-    ClearCache = 36,
-    DiscardEntry = 37,
-    Scan = 38,
-    Watch = 39,
-    Feed = 40,
-    Lock = 41,
-    Update = 42,
-    Ready = 43,
-    Buckets = 44,
-    EmptyBucket = 45,
-    DropBucket = 46,
-    Explain = 47,
-    Stats = 48,
-    Ping = 49,
-    Close = 50,
+    Commit = 34,
+    EnsureBucket = 35,
+    ClaimBucket = 36,
+    ClearCache = 37,
+    DiscardEntry = 38,
+    Scan = 39,
+    Watch = 40,
+    Feed = 41,
+    Lock = 42,
+    Update = 43,
+    Ready = 44,
+    Buckets = 45,
+    EmptyBucket = 46,
+    DropBucket = 47,
+    Explain = 48,
+    Stats = 49,
+    Ping = 50,
+    Close = 51,
 }
 
 export enum Kind {
@@ -84,6 +85,13 @@ export enum Change {
     Increment = 2,
     Remove = 3,
     Clear = 4,
+}
+
+export enum Verb {
+    Check = 0,
+    Put = 1,
+    Delete = 2,
+    Increment = 3,
 }
 
 export enum HeaderField {

@@ -24,6 +24,7 @@ from quorate._async.group import AsyncGroup
 from quorate._async.indexes import AsyncIndex
 from quorate._async.lock import AsyncLock
 from quorate._async.ranking import AsyncRanking
+from quorate._async.transaction import AsyncTransaction
 from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored, Updated, __version__
 from quorate._sync.bucket import Bucket
@@ -34,10 +35,12 @@ from quorate._sync.group import Group
 from quorate._sync.indexes import Index
 from quorate._sync.lock import Lock
 from quorate._sync.ranking import Ranking
+from quorate._sync.transaction import Transaction
 from quorate._types import DELETE, UNCHANGED, AsyncMerge, ConflictRule, Data, Duration, FieldValue, Level, Merge, Resolver, UpdateAction
 from quorate.codecs import Codec
 from quorate.errors import (
     ClientClosedError,
+    ConditionError,
     ConnectionError,
     CorruptError,
     DecodeError,
@@ -71,6 +74,7 @@ __all__ = [
     "AsyncMerge",
     "AsyncRanking",
     "AsyncSet",
+    "AsyncTransaction",
     "AsyncWatch",
     "Bucket",
     "BucketInfo",
@@ -78,6 +82,7 @@ __all__ = [
     "Client",
     "ClientClosedError",
     "Codec",
+    "ConditionError",
     "ConflictRule",
     "ConnectOptions",
     "ConnectionError",
@@ -121,6 +126,7 @@ __all__ = [
     "SiblingsError",
     "Stats",
     "Stored",
+    "Transaction",
     "DELETE",
     "UNCHANGED",
     "UpdateAction",

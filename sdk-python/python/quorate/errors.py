@@ -10,6 +10,8 @@ import builtins
 from collections.abc import Sequence
 from typing import Any
 
+from quorate._types import Data
+
 __all__ = [
     "ClientClosedError",
     "ConnectionError",
@@ -27,6 +29,7 @@ __all__ = [
     "TooLargeError",
     "TooManySiblingsError",
     "ConflictError",
+    "ConditionError",
     "UnauthenticatedError",
     "UnavailableError",
 ]
@@ -119,6 +122,19 @@ class ConflictError(QuorateError):
     """A conditional write failed because the key's current value did not match. Read the key again
     before retrying.
     """
+
+
+class ConditionError(ConflictError):
+    """A condition of a transaction was false, so none of its actions took effect."""
+
+    index: int = 0
+    """The position of the action in the transaction, from 0. If several conditions were false, that of the first."""
+    bucket: str = ""
+    """The name of the action's bucket."""
+    group: bytes | None = None
+    """The group, if the key is the sort key of an item."""
+    key: Data = b""
+    """The action's key, as it was passed."""
 
 
 class SiblingsError(QuorateError, ValueError):

@@ -545,6 +545,22 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
+            #[pyo3(signature = (actions, idempotency_key, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn commit<'py>(
+                this: &Bound<'py, Self>,
+                actions: &Bound<'py, PyAny>,
+                idempotency_key: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, None, None, None, timeout)?;
+                let actions = transaction::actions(actions)?;
+                let idempotency_key = idempotency_key.map(|key| argument::data(key, "idempotency_key")).transpose()?;
+                let request = Request::Commit(actions, idempotency_key);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
             #[pyo3(signature = (conflict_rule, level, max_bytes, when_full, compression, feed, protection, indexes, /))]
             #[allow(clippy::too_many_arguments)]
             fn ensure_bucket<'py>(

@@ -16,7 +16,7 @@ use futures_util::TryFutureExt;
 
 use super::{
     Answer, CallOptions, DeleteEntry, GroupCall, Lease, LockCall, Pinged, PutEntry, Request, Sink, Ticket, batch,
-    groups, tasks,
+    groups, tasks, transactions,
 };
 use crate::{
     Bucket, Client, Completer, Error, Get, List, Lookup, Stored, deadline, expiry,
@@ -184,6 +184,11 @@ impl Bucket {
             Request::Idempotent(key, inner) => {
                 let bucket = self.clone().with_idempotency_key(Some(request::idempotency_key(&key)?));
                 bucket.call(*inner, options, token, sink)
+            }
+            Request::Commit(actions, idempotency_key) => {
+                let (commit, own) = transactions::commit(self, actions, idempotency_key, options.consistency)?;
+                let defaults = own.with(options);
+                CallBuilder { defaults, ..call }.one(Operation { consistency: defaults.consistency, ..commit })
             }
             Request::Expire(key, ttl) => tasks::begin_ordered(&call.of_several(Duration::ZERO), |bucket| {
                 defaults.for_strong(bucket).start_expire(key, ttl).map_ok(Answer::Exists)

@@ -10,7 +10,7 @@ use futures_util::{TryFutureExt, future::BoxFuture};
 
 use super::{
     AdapterCall, Answer, BucketCall, DeleteEntry, GroupCall, IndexCall, ListOptions, LockHandle, PutEntry, ScanPages,
-    Update,
+    TransactionAction, Update,
 };
 use crate::{
     Error, Merged,
@@ -136,6 +136,8 @@ pub enum Request {
     RemoveMember(String),
     /// An increment or edit with an idempotency key. See [`Request::once`].
     Idempotent(Bytes, Box<Self>),
+    /// Commit a transaction, optionally with an idempotency key: an [`Answer::Stored`] that says nothing more.
+    Commit(Vec<TransactionAction>, Option<Bytes>),
 }
 
 /// A call on a lock; see [`Lock`](crate::Lock).

@@ -24,7 +24,7 @@ pub(crate) struct KeyGuard {
 /// Makes reads of a key bypass the client's read cache, so that they queue behind a write in flight.
 pub(crate) struct PendingWrite {
     shared: Arc<Shared>,
-    key: StoreKey,
+    pub(crate) key: StoreKey,
 }
 
 /// Keeps the first I/O thread of a closed client running until a task has reported what it wrote.

@@ -17,7 +17,7 @@ use std::{
 use dynamo::{
     ident::{NodeId, OpId, StoreKey},
     layout::{Layout, spans::Spans},
-    operation::{Action, Consistency, Operation, value_hash},
+    operation::{Action, Consistency, Operation, Part, PartWrite, value_hash},
 };
 use tokio::sync::oneshot;
 use wire::Budget;
@@ -426,7 +426,8 @@ fn empty_layout() -> Layout {
 /// Rejects what every node would reject, before it is sent.
 fn check(operation: &Operation, value_bytes_max: u32) -> Result<(), Error> {
     operation.address.check().map_err(Error::of_names)?;
-    let got = operation.action.payload().len();
+    let put_bytes = |part: &Part| if let PartWrite::Put { value, .. } = &part.write { value.len() } else { 0 };
+    let got = operation.action.parts().iter().map(put_bytes).fold(operation.action.payload().len(), usize::max);
     if got > value_bytes_max as usize {
         return Err(Error::too_large(format!(
             "value: {got} bytes, but the nodes allow {value_bytes_max}; nothing was sent"

@@ -120,7 +120,9 @@ impl Engine {
             }
         }
         let (failed_at, has_attempts) = (entry.last, self.settings.attempts_max.is_none_or(|most| entry.sent < most));
-        let next = retry::next(entry.kind, &error, entry.repeats);
+        // A commit's attempts are long, so a second one at a frozen node would use up its time.
+        let leaves_node = entry.is_commit() && matches!(error, AttemptError::TimedOut);
+        let next = retry::next(entry.kind, &error, entry.repeats + u32::from(leaves_node));
         let was_sent = matches!(entry.stage, Stage::Sent { .. });
         entry
             .asked
@@ -236,6 +238,7 @@ impl Engine {
         };
         let attempts = entry.sent.saturating_sub(entry.hedges).max(shares_attempt.into());
         let error = error.with_story(maybe_applied, node, attempts, elapsed).with_asked(asked);
+        let error = error.with_failed_key(own.submission.operation.action.parts());
         self.complete(now, ticket, Err(error));
     }
 

@@ -63,10 +63,11 @@ impl Engine {
         is_refused.then(|| Error::failed_over().with_doubt(entry.maybe_applied))
     }
 
-    /// Whether the node may have to wait for another region.
+    /// Whether the node may have to wait for another region, or for other transactions.
     pub(super) fn is_remote(&self, entry: &Entry) -> bool {
         let operation = &entry.submission.operation;
         entry.kind == Kind::Write && operation.consistency.is_each_quorum()
+            || entry.is_commit()
             || operation.reads_all_regions()
             || self.region.is_linked && self.is_strong(operation)
     }

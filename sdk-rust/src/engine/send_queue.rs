@@ -39,6 +39,7 @@ pub(super) enum Traffic {
     Writes,
     /// Reads that may wait for another region.
     RemoteReads,
+    /// Writes that may wait for another region, and commits, which may wait for other transactions.
     RemoteWrites,
 }
 

@@ -10,7 +10,8 @@ use std::{
 use dynamo::{
     command::{Attempt, Attempts},
     layout::{Layout, NodeIndex},
-    operation::{ErrorCode, Failure},
+    operation::{Action, ErrorCode, Failure},
+    transaction::PATIENCE_MS,
 };
 
 use super::{
@@ -191,6 +192,16 @@ impl Entry {
     /// Whether it is the write of an `update` outside strong buckets.
     pub(super) fn is_plain_update(&self) -> bool {
         self.submission.operation.expects_no_change() && self.lane.is_none()
+    }
+
+    pub(super) fn is_commit(&self) -> bool {
+        matches!(self.submission.operation.action, Action::Commit { .. })
+    }
+
+    /// The time that an attempt gets beyond the usual timeout. A commit may have to wait until a node aborts a transaction
+    /// whose coordinator has died.
+    pub(super) fn extra_time(&self) -> Duration {
+        Duration::from_millis(if self.is_commit() { PATIENCE_MS } else { 0 })
     }
 
     pub(super) fn is_wanted(&self) -> bool {

@@ -141,10 +141,14 @@ impl Bench {
     }
 
     fn submit(&mut self, key: &str, action: Action, timeout_ms: u64) {
-        self.submitted += 1;
         let address = Address::new(Bytes::from_static(b"default"), Bytes::copy_from_slice(key.as_bytes()));
+        self.submit_operation(Operation { address, consistency: self.consistency, action }, timeout_ms);
+    }
+
+    fn submit_operation(&mut self, operation: Operation, timeout_ms: u64) {
+        self.submitted += 1;
         let submission = Submission {
-            operation: Operation { address, consistency: self.consistency, action },
+            operation,
             sequence: self.submitted,
             started: self.now,
             deadline: self.now + Duration::from_millis(timeout_ms),
@@ -176,7 +180,8 @@ impl Bench {
                         self.disconnects.push(link);
                     }
                     Effect::Send { call, link, budget } => {
-                        let longest_ms = 500 + 1056 + 2 * u64::from(self.paced_ms);
+                        let has_commit = self.engine.entries(call).any(super::Entry::is_commit);
+                        let longest_ms = if has_commit { 3_100 } else { 500 + 1056 + 2 * u64::from(self.paced_ms) };
                         assert!(budget > Duration::ZERO && budget <= Duration::from_millis(longest_ms));
                         self.budgets_ms.push(budget.as_millis());
                         self.sent.push((link, self.engine.operations(call).map(|sent| sent.0.clone()).collect()));
@@ -219,6 +224,7 @@ mod region;
 mod ring;
 mod separation;
 mod silence;
+mod transactions;
 mod updates;
 mod waiting;
 

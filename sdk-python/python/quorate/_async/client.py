@@ -12,6 +12,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 from quorate import _indexes
 from quorate._async.bucket import AsyncBucket
 from quorate._async.changes import AsyncWatch
+from quorate._async.transaction import AsyncTransaction
 from quorate._native import Scanned, Session
 from quorate._types import (
     BucketDefaults,
@@ -178,6 +179,20 @@ class AsyncClient(AsyncBucket[bytes]):
         await self._ended(bucket._calls.ensure_bucket(conflict_rule, level, *options, specs))
         # The bucket has this level now. On the handle, it would turn off a client's each_quorum.
         return self.bucket(name, codec=codec, resolver=resolver, **defaults) if level == "quorum" else bucket
+
+    def transaction(self, *, idempotency_key: Data | None = None) -> AsyncTransaction:
+        """Begins to build a transaction: changes of several strong keys that take effect together or not at all.
+
+        An `idempotency_key` makes the commit safe to repeat for a day, even from another process: a repeat has no
+        effect, and reports the first outcome. Other actions under the same key are an error.
+
+        >>> strong = db.bucket("strong")
+        >>> order = db.transaction().put(strong, "order 17", "2 teas", if_absent=True)
+        >>> await order.increment(strong, "teas sold", 2, maximum=100).commit()
+        >>> await strong.get_value("teas sold")
+        b'2'
+        """
+        return AsyncTransaction(self._calls, idempotency_key)
 
     async def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:
         """Lists the buckets that have properties of their own, evict or compress.

@@ -15,6 +15,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 from quorate import _indexes
 from quorate._sync.bucket import Bucket
 from quorate._sync.changes import Watch
+from quorate._sync.transaction import Transaction
 from quorate._native import Scanned, Session
 from quorate._types import (
     BucketDefaults,
@@ -181,6 +182,20 @@ class Client(Bucket[bytes]):
         bucket._calls.ensure_bucket(conflict_rule, level, *options, specs)
         # The bucket has this level now. On the handle, it would turn off a client's each_quorum.
         return self.bucket(name, codec=codec, resolver=resolver, **defaults) if level == "quorum" else bucket
+
+    def transaction(self, *, idempotency_key: Data | None = None) -> Transaction:
+        """Begins to build a transaction: changes of several strong keys that take effect together or not at all.
+
+        An `idempotency_key` makes the commit safe to repeat for a day, even from another process: a repeat has no
+        effect, and reports the first outcome. Other actions under the same key are an error.
+
+        >>> strong = db.bucket("strong")
+        >>> order = db.transaction().put(strong, "order 17", "2 teas", if_absent=True)
+        >>> order.increment(strong, "teas sold", 2, maximum=100).commit()
+        >>> strong.get_value("teas sold")
+        b'2'
+        """
+        return Transaction(self._calls, idempotency_key)
 
     def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:
         """Lists the buckets that have properties of their own, evict or compress.
