@@ -673,6 +673,8 @@ struct ExportRequest @0xd41b7e92c6a3f058 {
   # The caller can decode fences and pins. It must be true.
   keys @6 :Data;
   # Ascending store keys. If there are any, only these are read, from the partition of the first.
+  withTransactions @7 :Bool;
+  # The caller keeps transactions whole. Otherwise a node that knows of any refuses.
 }
 
 struct ExportedRecord @0xb86c20f5d9e7143a {

@@ -155,6 +155,20 @@ impl<H: Host> Replicator<H> {
         self.pass(link, Direction { source: link.region, sink: *me, needs_all }, due, is_awaited, done).await
     }
 
+    /// Makes a pass from the primary over the partition with this ring position, which this node must own.
+    pub async fn pull_from_primary(self: &Rc<Self>, position: u64) -> Result<(), Failure> {
+        let known = self.membership()?;
+        if known.me == known.list.primary {
+            return if known.role().decides { Ok(()) } else { Err(unavailable("this region is being promoted")) };
+        }
+        let key = StoreKey::last_with(position, 64);
+        let owned = self.owned_ranges().into_iter().find(|(_, range)| range.contains(&key));
+        let (_, range) = owned.ok_or_else(|| unavailable("this node does not own the partition"))?;
+        let direction = Direction { source: known.list.primary, sink: known.me, needs_all: false };
+        let link = self.link(direction.source)?;
+        self.pass(&link, direction, vec![range], true, |_| ()).await
+    }
+
     async fn push(self: &Rc<Self>, link: &Link, Membership { me, list }: &Membership) -> Result<(), Failure> {
         if !list.is_open(link.region) {
             return Ok(());

@@ -59,6 +59,16 @@ pub async fn end(host: &impl Host, id: u64) {
     drop(change_all(host, ListChange::End(id)).await);
 }
 
+/// Whether any transaction may have committed.
+pub async fn is_used(host: &impl Host) -> Result<bool, Failure> {
+    Ok(change_all(host, ListChange::Read).await?.iter().any(|list| list.is_used))
+}
+
+/// The register with one of the [`COPIES`] of the list.
+pub fn address(copy: u8) -> Address {
+    Address::reserved(format!("backups-{copy}").as_bytes())
+}
+
 /// The backups that exclude a transaction whose intents are all set.
 pub(super) async fn exclusions(host: &impl Host, deadline: Tick) -> Result<Exclusions, Failure> {
     match leased(host, LEASE_MS) {
@@ -110,8 +120,7 @@ async fn change_all(host: &impl Host, asked: ListChange) -> Result<Vec<BackupLis
 }
 
 async fn change(host: &impl Host, copy: u8, asked: ListChange, deadline: Tick) -> Result<BackupList, Failure> {
-    let address = Address::reserved(format!("backups-{copy}").as_bytes());
-    match ask(host, Step::Backups(asked).on(address, Consistency::default()), deadline).await? {
+    match ask(host, Step::Backups(asked).on(address(copy), Consistency::default()), deadline).await? {
         Answer::Backups(list) => Ok(list),
         Answer::Done | Answer::Status(_) | Answer::Prepared { .. } => Err(Answer::unexpected()),
     }

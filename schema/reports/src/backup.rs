@@ -48,6 +48,9 @@ pub const SETTING_PROGRESS: &str = "backup.progress";
 pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
                              completes; if it was interrupted, run it again";
 
+/// Maximum number of keys in a [`BackupAction::Read`]. The node reads them all at once.
+pub const READ_KEYS_MAX: usize = 128;
+
 /// Limits on the history's length and on each string in it, because nodes exchange their settings regularly.
 const HISTORY_MAX: usize = 20;
 const TEXT_CHARS_MAX: usize = 256;
@@ -72,6 +75,28 @@ pub enum BackupAction {
     /// treated as having missed changes.
     Changes {
         cursor: Vec<u64>,
+        /// As in [`schema::convert::ExportRequest`].
+        #[serde(default)]
+        with_transactions: bool,
+    },
+    /// Add a backup to the [list of running ones](dynamo::transaction::backups). This and the next two return only the
+    /// [`TransactionState`].
+    BeginBackup,
+    RenewBackup {
+        id: u64,
+    },
+    CheckTransactions,
+    EndBackup {
+        id: u64,
+    },
+    /// Copy the partition with this ring position from the primary region. Only its owners can.
+    Pull {
+        position: u64,
+    },
+    /// Return only the values that a running backup is to store for strong keys, or for as many leading ones as fit.
+    Read {
+        id: u64,
+        keys: Vec<StrongKey>,
     },
     /// Add a completed backup to the history.
     Record(BackupSummary),
@@ -108,7 +133,7 @@ pub struct BackupReport {
     pub settings: crate::settings::Saved,
     /// The encoded [`dynamo::access::AccessTable`] in base64, if it was asked for.
     pub users: String,
-    /// The records on this node, including tombstones and hints.
+    /// The records on this node, including tombstones and hints, but not the list of running backups.
     pub records: u64,
     pub wall_ms: u64,
     pub value_bytes_max: u64,
@@ -123,6 +148,36 @@ pub struct BackupReport {
     /// The retention of the log, or 0 for `off`, if that had been set and the request has overridden it.
     pub replaced_log_ms: Option<u64>,
     pub log: LogPage,
+    /// Whether the cluster has strong buckets, and a version with transactions.
+    pub allows_transactions: bool,
+    pub transactions: TransactionState,
+    pub values: Vec<Option<StrongValue>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TransactionState {
+    /// The ID of the request's backup, if that has been listed as running ever since it began.
+    pub backup: Option<u64>,
+    /// Whether any transaction may have committed.
+    pub are_used: bool,
+    /// Whether another region decides them.
+    pub are_remote: bool,
+}
+
+/// A stored bucket name and key, in base64.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StrongKey {
+    pub bucket: String,
+    pub key: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StrongValue {
+    /// In base64.
+    pub value: String,
+    pub clock: u64,
+    pub expires: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -134,7 +189,7 @@ pub struct LogPage {
     pub cursor: Vec<u64>,
     pub has_gap: bool,
     pub has_more: bool,
-    /// The records in this node's replicas.
+    /// The records in this node's replicas, without those of transactions. Only the last page has it.
     pub records: u64,
 }
 

@@ -28,6 +28,8 @@ pub struct ExportRequest {
     pub known: Vec<RecordId>,
     /// If not empty, the only keys to read, in ascending order. They are read from the partition of the first key.
     pub keys: Vec<StoreKey>,
+    /// Whether the caller keeps transactions whole, which the backup command of 0.4.0 does not.
+    pub with_transactions: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,6 +102,7 @@ impl ExportRequest {
         wire.set_last(&self.last.0);
         wire.set_keys(&encode_store_keys(&self.keys));
         wire.set_with_guards(true);
+        wire.set_with_transactions(self.with_transactions);
         wire.set_known(&RecordId::encode_all(&self.known));
     }
 
@@ -116,7 +119,7 @@ impl ExportRequest {
         if after >= last {
             return Err(invalid("last", "must be greater than after"));
         }
-        Ok(Self { epoch: wire.get_epoch(), after, last, known, keys })
+        Ok(Self { epoch: wire.get_epoch(), after, last, known, keys, with_transactions: wire.get_with_transactions() })
     }
 }
 

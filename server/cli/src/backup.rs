@@ -7,7 +7,7 @@ mod time;
 use std::{cell::RefCell, fs::File, io::Read, path::PathBuf, time::Duration};
 
 use admin::{AdminError, ErrorKind, backup::BackupSummary, client::ClusterConnection};
-use backup::{CreateOptions, Created, Key, Observer, Repository, Retention};
+use backup::{Announcement, CreateOptions, Created, Key, Observer, Repository, Retention};
 use clap::{ArgGroup, Args, Subcommand};
 use daemon::signals::TerminationSignals;
 use futures_util::StreamExt;
@@ -82,6 +82,9 @@ pub struct Create {
 
     #[command(flatten)]
     online: Online,
+
+    #[arg(skip)]
+    announcement: Announcement,
 }
 
 /// Read a whole backup and check every record. No cluster is needed.
@@ -163,7 +166,7 @@ impl Create {
             wait: *wait_timeout,
         };
         let created = client::with_connection(cluster, async |connection| {
-            storage
+            let created = storage
                 .run(true, async |to, terminal| match self.every {
                     Some(every) => Err(self.repeat(every, connection, to, options, terminal).await),
                     None => {
@@ -172,7 +175,9 @@ impl Create {
                         Ok(created)
                     }
                 })
-                .await
+                .await;
+            self.announcement.cancel(connection).await;
+            created
         });
         match created {
             Ok(created) => {
@@ -233,7 +238,7 @@ impl Create {
         terminal: &Terminal,
     ) -> Result<Created, AdminError> {
         let attempt = async || {
-            let created = Box::pin(backup::create(connection, to, options, terminal)).await;
+            let created = Box::pin(backup::create(connection, to, options, &self.announcement, terminal)).await;
             terminal.0.take();
             created
         };

@@ -5,6 +5,20 @@
 pub(crate) enum Bug {
     /// A page is read from one owner instead of a majority.
     BackupReadsOneOwner,
+    /// A record with intents is stored without waiting for them.
+    BackupIgnoresIntent,
+    /// A record with saved values is stored with its current one.
+    BackupIgnoresSaved,
+    /// A backup is published although its announcement has expired.
+    BackupIgnoresExpiry,
+    /// A backup of a secondary region does not wait for the primary's writes.
+    BackupSkipsPull,
+    /// A record keeps its intents and saved values.
+    BackupStoresPending,
+    /// The change logs are not read again after the announcement.
+    LogReadTooEarly,
+    /// The next increment starts where the logs ended after the announcement.
+    LogPositionTooLate,
     /// An incremental backup uses a change log that has lost entries.
     IncrementIgnoresGap,
     /// The manifest is published before all segments are stored.

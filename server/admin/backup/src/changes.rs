@@ -21,7 +21,6 @@ use crate::{
     Result,
     bug::Bug,
     cluster::{Cluster, Placement},
-    manifest::Span,
 };
 
 /// Maximum number of changed keys held in memory (about 100 MB). With more, the backup scans all records instead.
@@ -54,8 +53,7 @@ pub(crate) struct Changes {
 impl Changes {
     /// Reads the logs to their ends, or skips to the ends once more than `keys_max` keys have changed.
     pub(crate) async fn read(cluster: &impl Cluster, since: &Positions, keys_max: u64) -> Self {
-        let next = |it: &Placement| (it.last < Span::ALL.last).then(|| cluster.placement(&it.last.successor()));
-        let partitions: Vec<_> = std::iter::successors(Some(cluster.placement(&Span::ALL.after)), next).collect();
+        let partitions = cluster.partitions();
         let owners = || partitions.iter().flat_map(|partition| &partition.owners).map(|owner| owner.0);
         let owners_since = partitions.iter().map(|partition| partition.since).max().unwrap_or(0);
         let is_same_ring = owners_since == since.owners_since;
@@ -93,6 +91,24 @@ impl Changes {
         let replicas = owners().filter(|owner| logging.contains(owner)).count().max(1) as u64;
         let records = (copies * partitions.len() as u64).div_ceil(replicas);
         Self { keys, positions, logging, unreachable, records }
+    }
+
+    /// Adds the keys that were logged since [`Self::read`], among them those of all transactions that an announced backup
+    /// includes. The positions stay: the next backup must read the keys of the transactions that this one excludes.
+    pub(crate) async fn read_further(&mut self, cluster: &impl Cluster, keys_max: u64) {
+        let Some(mut keys) = self.keys.take() else { return };
+        let room = keys_max.min(KEYS_MAX).saturating_sub(keys.len() as u64);
+        let further = Self::read(cluster, &self.positions, room).await;
+        self.unreachable.extend(further.unreachable);
+        self.keys = further.keys.map(|further| {
+            keys.extend(further);
+            keys.sort();
+            keys.dedup();
+            keys
+        });
+        if Bug::LogPositionTooLate.is_on() {
+            self.positions = further.positions;
+        }
     }
 }
 

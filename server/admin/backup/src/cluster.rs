@@ -5,19 +5,20 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use admin::{
     AdminError, ErrorKind,
-    backup::{BackupAction, BackupReport, LogPage},
+    backup::{BackupAction, BackupReport, LogPage, StrongKey, StrongValue, TransactionState},
     client::{ClusterConnection, Context, JsonMethod, Key, clock_now},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use dynamo::{
     hlc,
     ident::StoreKey,
     layout::{Level, NodeIndex},
-    operation::{Address, Consistency, Sibling},
+    operation::{Address, Consistency, Sibling, value_hash},
 };
 use schema::convert::{ExportPage, ExportRequest};
 
-use crate::Result;
+use crate::{Result, manifest::Span};
 
 /// The pause between retries doubles from `PAUSE_MIN` up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -44,6 +45,17 @@ pub(crate) trait Cluster {
     async fn read(&self, address: &Address) -> Result<Vec<Sibling>>;
     /// Overwrites a key with `values`, each of which is written as a new version with its expiry time.
     async fn replace(&self, address: &Address, values: &[(Bytes, u64)]) -> Result<()>;
+    /// Has any node execute an action on the list of running backups.
+    async fn announce(&self, action: BackupAction) -> Result<TransactionState>;
+    /// Reads strong keys as an announced backup is to see them. It may return only the first ones.
+    async fn read_announced(&self, node: NodeIndex, id: u64, addresses: &[Address]) -> Result<Vec<Vec<Sibling>>>;
+    /// Has an owner copy a key's partition from the primary region.
+    async fn pull(&self, node: NodeIndex, key: &StoreKey) -> Result<()>;
+
+    fn partitions(&self) -> Vec<Placement> {
+        let next = |it: &Placement| (it.last < Span::ALL.last).then(|| self.placement(&it.last.successor()));
+        std::iter::successors(Some(self.placement(&Span::ALL.after)), next).collect()
+    }
 }
 
 impl Cluster for ClusterConnection {
@@ -69,10 +81,7 @@ impl Cluster for ClusterConnection {
     }
 
     async fn changes(&self, node: NodeIndex, cursor: Vec<u64>) -> Result<LogPage> {
-        let action = BackupAction::Changes { cursor };
-        let report: BackupReport =
-            self.node_with_long_timeout(node).call_serialized(JsonMethod::Backups, &action).await?;
-        Ok(report.log)
+        Ok(ask(self, node, &BackupAction::Changes { cursor, with_transactions: true }).await?.log)
     }
 
     async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()> {
@@ -104,11 +113,43 @@ impl Cluster for ClusterConnection {
         }
         Ok(())
     }
+
+    async fn announce(&self, action: BackupAction) -> Result<TransactionState> {
+        admin::backup::apply(self, &action).await.map(|report| report.transactions).map_err(|error| {
+            // An announcement that nobody knows of expires by itself.
+            let kind = if error.kind == ErrorKind::MaybeApplied { ErrorKind::Unavailable } else { error.kind };
+            AdminError { kind, ..error }.next("check `quorate status`, then run the command again")
+        })
+    }
+
+    async fn read_announced(&self, node: NodeIndex, id: u64, addresses: &[Address]) -> Result<Vec<Vec<Sibling>>> {
+        let key = |it: &Address| StrongKey { bucket: STANDARD.encode(&it.bucket), key: STANDARD.encode(&it.key) };
+        let values =
+            ask(self, node, &BackupAction::Read { id, keys: addresses.iter().map(key).collect() }).await?.values;
+        let malformed = || AdminError::failed("a node sent malformed values");
+        if !(1..=addresses.len()).contains(&values.len()) {
+            return Err(malformed());
+        }
+        let sibling = |StrongValue { value, clock, expires }| {
+            let value = Bytes::from(STANDARD.decode(value).map_err(|_| malformed())?);
+            Ok(Sibling { value_bytes: value.len() as u32, hash: value_hash(&value), value, clock, expires })
+        };
+        values.into_iter().map(|value| value.into_iter().map(sibling).collect()).collect()
+    }
+
+    async fn pull(&self, node: NodeIndex, key: &StoreKey) -> Result<()> {
+        ask(self, node, &BackupAction::Pull { position: key.first_bits() }).await.map(drop)
+    }
 }
 
 pub(crate) fn quorum(connection: &ClusterConnection, address: &Address) -> Consistency {
     Consistency { level: Some(Level::Quorum), ..Consistency::default() }
         .in_bucket(&address.bucket, &connection.layout())
+}
+
+async fn ask(connection: &ClusterConnection, node: NodeIndex, action: &BackupAction) -> Result<BackupReport> {
+    let report = connection.node_with_long_timeout(node).call_serialized(JsonMethod::Backups, action).await;
+    report.map_err(|error| of_node(connection, node, error))
 }
 
 fn of_node(connection: &ClusterConnection, node: NodeIndex, error: quorate::Error) -> AdminError {

@@ -8,11 +8,15 @@ use admin::{
     client::{ClusterConnection, cluster_ms, sleep},
     format, upgrade,
 };
-use dynamo::{access::AccessTable, upgrade::ClusterVersion};
+use dynamo::{
+    access::AccessTable,
+    upgrade::{ClusterVersion, Feature, NodeVersions},
+};
 use serde::Serialize;
 
 use crate::{
-    Observer, Repository, Result, Retention,
+    Announcement, Observer, Repository, Result, Retention,
+    announcement::check_unused,
     changes::Positions,
     cluster::retry,
     export::{Export, Previous},
@@ -61,6 +65,7 @@ pub async fn create(
     connection: &ClusterConnection,
     repository: &Repository,
     options: &CreateOptions,
+    announcement: &Announcement,
     observer: &dyn Observer,
 ) -> Result<Created> {
     let history = backup::history(connection).await?;
@@ -74,15 +79,24 @@ pub async fn create(
     let ring = format!("{:032x}", layout.cluster);
     let identify = BackupAction::Identify { lineage: format!("{:032x}", u128::from_be_bytes(random()?)) };
     let report = backup::apply(connection, &identify).await?;
+    let announcement = report.allows_transactions.then_some(announcement);
     let complete = async |manifest: &mut Manifest| -> Result<()> {
         manifest.users = encode_users(&retry(options.wait, async || users(connection).await).await?);
         manifest.settings.clone_from(&report.settings);
         manifest.last_drop = report.drops.as_ref().map(|drops| drops.values().copied().max().unwrap_or(0));
         // A bucket that was dropped meanwhile may have records in the backup.
         let epoch = connection.overview(&[]).await.map_or(0, |overview| overview.epoch);
-        let buckets = layout.buckets.clone().into_iter().chain(connection.layout_since(epoch).await.buckets.clone());
+        let newest = connection.layout_since(epoch).await;
+        let buckets = layout.buckets.clone().into_iter().chain(newest.buckets.clone());
         manifest.buckets = buckets.map(|(name, properties)| (name, Properties(properties))).collect();
-        (manifest.cluster_version, manifest.summary.finished_ms) = (format_version(connection).await.0, cluster_ms());
+        let versions = node_versions(connection).await;
+        let may_have_transactions = versions.iter().any(|it| it.cluster >= Feature::Transactions.since());
+        if announcement.is_none() && may_have_transactions && newest.has_strong_bucket() {
+            check_unused(connection, options.wait).await?;
+        }
+        // The newest version whose formats the data may have. No node uses a version until all are prepared for it.
+        manifest.cluster_version = versions.iter().map(|it| it.prepared).min().unwrap_or(ClusterVersion::NEWEST).0;
+        manifest.summary.finished_ms = cluster_ms();
         Ok(())
     };
     let attempt = async |lock: &Lock| -> Result<Created> {
@@ -115,7 +129,7 @@ pub async fn create(
         let reader = MajorityReader::new(connection, options.wait);
         let export = Export::begin(repository, lock, reader, summary, previous, observer).await?;
         let hints = await_handoff(connection, options.wait.min(HINTS_WAIT_MAX)).await;
-        let summary = export.run(async |manifest: &mut Manifest| {
+        let summary = export.run(announcement, async |manifest: &mut Manifest| {
             (manifest.source, manifest.restored_ms, manifest.is_exclusive) = (source, restored_ms, is_exclusive);
             complete(manifest).await
         });
@@ -201,10 +215,9 @@ async fn keep_log(connection: &ClusterConnection, options: &CreateOptions, obser
     }
 }
 
-/// The newest cluster version whose formats the data may have. No node uses a version until all are prepared for it.
-async fn format_version(connection: &ClusterConnection) -> ClusterVersion {
-    let programs = upgrade::query(connection).await.0.into_iter().filter_map(|(_, program)| program);
-    programs.map(|program| program.versions.prepared).min().unwrap_or(ClusterVersion::NEWEST)
+/// The versions of the nodes that respond.
+async fn node_versions(connection: &ClusterConnection) -> Vec<NodeVersions> {
+    upgrade::query(connection).await.0.into_iter().filter_map(|(_, program)| Some(program?.versions)).collect()
 }
 
 /// Waits for the hints whose owners are up. Returns how many hints are left.

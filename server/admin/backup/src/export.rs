@@ -3,7 +3,7 @@
 //! *walk* (a scan of all records) compares them with the backup's key ranges, which makes the layers obsolete.
 //!
 //! An interrupted walk leaves a *checkpoint*, a partial manifest that the next backup uses as its base. That backup
-//! compares every range again, so a resumed backup is as fresh as any other.
+//! compares every range again, so a resumed backup is as fresh as any other, and has only whole transactions.
 
 use std::{
     cell::{Cell, RefCell},
@@ -16,7 +16,7 @@ use dynamo::ident::StoreKey;
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 
 use crate::{
-    DAMAGED, Observer, RANGES_IN_FLIGHT, Repository, Result, Retention,
+    Announcement, DAMAGED, Observer, RANGES_IN_FLIGHT, Repository, Result, Retention,
     bug::Bug,
     changes::Changes,
     cluster::Cluster,
@@ -146,14 +146,19 @@ impl<'a, C: Cluster> Export<'a, C> {
         })
     }
 
-    /// Copies the records, has `complete` add everything else, and publishes the manifest.
-    pub(crate) async fn run(&self, complete: impl AsyncFnOnce(&mut Manifest) -> Result<()>) -> Result<BackupSummary> {
+    /// Copies the records, has `complete` add everything else, and publishes the manifest. Only with an announcement
+    /// does it keep transactions whole.
+    pub(crate) async fn run(
+        &self,
+        announcement: Option<&Announcement>,
+        complete: impl AsyncFnOnce(&mut Manifest) -> Result<()>,
+    ) -> Result<BackupSummary> {
         let (lock, name) = (self.lock, manifest::name_of(&self.summary.id));
         if Bug::ManifestBeforeSegments.is_on() {
             self.manifest(Vec::new()).write(self.repository, &name).await?;
         }
         self.observer.phase("backing up");
-        let mut manifest = self.copy().await?;
+        let mut manifest = self.copy(announcement).await?;
         complete(&mut manifest).await?;
         lock.check()?;
         manifest.write(self.repository, &name).await?;
@@ -168,10 +173,22 @@ impl<'a, C: Cluster> Export<'a, C> {
         Ok(manifest.summary)
     }
 
-    async fn copy(&self) -> Result<Manifest> {
-        // The positions must precede all reads, also for a walk.
-        let Changes { keys, mut positions, logging, unreachable, records } =
-            Changes::read(self.reader.cluster, &self.base.positions, self.layer_capacity()).await;
+    async fn copy(&self, announcement: Option<&Announcement>) -> Result<Manifest> {
+        // The positions must precede the announcement and all reads, also for a walk.
+        let mut changes = Changes::read(self.reader.cluster, &self.base.positions, self.layer_capacity()).await;
+        let Some(announcement) = announcement else { return Box::pin(self.copy_records(changes)).await };
+        let copy = async |follows_transactions: bool| {
+            if follows_transactions && !Bug::LogReadTooEarly.is_on() {
+                changes.read_further(self.reader.cluster, self.layer_capacity()).await;
+            }
+            Box::pin(self.copy_records(changes)).await
+        };
+        let (manifest, has_transactions) = announcement.cover(&self.reader, copy).await?;
+        Ok(Manifest { has_transactions, ..manifest })
+    }
+
+    async fn copy_records(&self, changes: Changes) -> Result<Manifest> {
+        let Changes { keys, mut positions, logging, unreachable, records } = changes;
         self.reader.suspects.borrow_mut().extend(unreachable);
         if let Some(keys) = keys {
             self.reader.witnesses.replace(positions.witnesses);

@@ -6,11 +6,12 @@
 //! change log instead add *layers* of segments on top of the ranges. Backups share segments.
 //!
 //! From the bottom up: `envelope`, `folder`, `repository`, `lock`, `manifest`, `timeline`, `segment`, `layer` and
-//! `scrub` are the storage; `cluster` is the interface to the nodes; `changes`, `majority`, `export` and `import` move
-//! records; `create`, `verify`, `restore` and `prune` are the operations.
+//! `scrub` are the storage; `cluster` is the interface to the nodes; `changes`, `majority`, `announcement`, `export`
+//! and `import` move records; `create`, `verify`, `restore` and `prune` are the operations.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod announcement;
 mod bug;
 mod changes;
 mod cluster;
@@ -37,6 +38,7 @@ mod verify;
 
 use admin::{AdminError, ErrorKind};
 
+pub use announcement::Announcement;
 pub use create::{CreateOptions, Created, create, make_room};
 pub use envelope::Key;
 pub use import::Selection;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use admin::{AdminError, ErrorKind};
+use admin::{AdminError, ErrorKind, backup::READ_KEYS_MAX};
 use bytes::Bytes;
 use dynamo::{
     ident::{OpId, StoreKey},
@@ -32,12 +32,11 @@ use crate::{
 /// Maximum number of already known records that one request lists. It equals the number that a node reads at once.
 pub(crate) const KNOWN_MAX: usize = 1000;
 
-/// Number of concurrent strongly consistent reads per page, enough to fill request batches.
-const READS_IN_FLIGHT: usize = 128;
-
 pub(crate) struct MajorityReader<'a, C> {
     pub(crate) cluster: &'a C,
-    wait: Duration,
+    pub(crate) wait: Duration,
+    /// The ID under which the backup is [announced](crate::announcement), if it is.
+    pub(crate) backup: Cell<Option<u64>>,
     /// The nodes whose last request failed. They are asked last.
     pub(crate) suspects: RefCell<BTreeSet<NodeIndex>>,
     /// The nodes whose change logs the backup relies on ([`crate::changes`]). They are read even if the majority does
@@ -52,7 +51,8 @@ pub(crate) type Page = (Vec<ExportedRecord>, StoreKey);
 
 impl<'a, C: Cluster> MajorityReader<'a, C> {
     pub(crate) fn new(cluster: &'a C, wait: Duration) -> Self {
-        Self { cluster, wait, suspects: RefCell::default(), witnesses: RefCell::default(), strong_clock: Cell::new(0) }
+        let (backup, suspects, witnesses, strong_clock) = Default::default();
+        Self { cluster, wait, backup, suspects, witnesses, strong_clock }
     }
 
     /// Returns the first page of a key range. Records in `known`, which is sorted, may be returned without their bytes.
@@ -83,17 +83,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
             Err(withheld())
         })
         .await?;
-        let mut strong = Vec::new();
-        for entry in &mut records {
-            let Some(bytes) = &entry.bytes else { continue };
-            let record = decode(&entry.key, bytes)?;
-            if entry.is_accepted {
-                record.object.versions.iter().for_each(|version| self.note_token(version.clock));
-            } else if record.object.register.is_some() || self.cluster.is_strong(&record.bucket) {
-                strong.push(self.decide(entry, record));
-            }
-        }
-        stream::iter(strong).buffer_unordered(READS_IN_FLIGHT).try_collect::<()>().await?;
+        self.decide(&mut records).await?;
         Ok((records, last))
     }
 
@@ -104,7 +94,8 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         let required = if Bug::BackupReadsOneOwner.is_on() { Required::Count(1) } else { Required::Majority };
         let mut read = RangeRead::new(owners, required, |owner| self.suspects.borrow().contains(owner))
             .without(|owner| force_removed.contains(owner));
-        let mut request = ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec() };
+        let mut request =
+            ExportRequest { epoch, after, last, known: known.to_vec(), keys: keys.to_vec(), with_transactions: true };
         let (mut copies, mut errors) = (Vec::new(), Vec::new());
         let is_witness = |owner: &NodeIndex| self.witnesses.borrow().contains(&owner.0);
         while let Some(owner) = read.next_spare(is_witness).or_else(|| read.next_needed()) {
@@ -144,29 +135,79 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         Err(AdminError::new(kind, message).next("check `quorate status`, then run the command again to resume"))
     }
 
-    /// Replaces the record of a strong key by the result of a strong read, if that differs: the copy with the highest
-    /// ballot may be a proposal that was never decided.
-    async fn decide(&self, entry: &mut ExportedRecord, Record { bucket, key, object, .. }: Record) -> Result<()> {
-        let address = Address { store_key: entry.key, bucket, key };
-        let siblings = retry(self.wait, async || self.cluster.read(&address).await).await?;
-        let version = |(seq, Sibling { value, hash, clock, expires, .. })| {
-            let (dot, content) = (Dot { actor: Actor(1), seq }, Content::Value { bytes: value, hash });
-            Version { dot, op_id: OpId::NONE, clock, expires, content }
-        };
-        let mut versions: Vec<Version> = (1..).zip(siblings).map(version).collect();
-        let clock = object.versions.iter().chain(&versions).map(|version| version.clock).max().unwrap_or(0);
-        self.note_token(clock);
-        let value = |version: &Version| (version.clock, version.expires, version.content.clone());
-        if object.live().map(value).eq(versions.iter().map(value)) {
-            return Ok(());
+    /// Replaces the records of strong keys by the results of strong reads, where those may differ: the copy with the
+    /// highest ballot may be a proposal that was never decided, and a transaction may have a part in a decided one.
+    async fn decide(&self, records: &mut [ExportedRecord]) -> Result<()> {
+        let (mut addresses, mut undecided) = (Vec::new(), Vec::new());
+        for entry in records {
+            // A known record is as a backup has stored it, and so has neither intents nor saved values.
+            let Some(bytes) = &entry.bytes else { continue };
+            let Record { bucket, key, mut object, .. } = decode(&entry.key, bytes)?;
+            let address = Address { store_key: entry.key, bucket, key };
+            let is_decided = entry.is_accepted
+                && (!record::has_intents(bytes) || Bug::BackupIgnoresIntent.is_on())
+                && (!record::has_saved(bytes) || Bug::BackupIgnoresSaved.is_on());
+            if object.register.is_none() && !self.cluster.is_strong(&address.bucket) {
+                continue;
+            }
+            object.versions.iter().for_each(|version| self.note_token(version.clock));
+            let pending = object.register.as_mut().and_then(|register| register.pending.take());
+            if pending.is_some() && !Bug::BackupStoresPending.is_on() {
+                *entry = encode(&address, &object);
+            }
+            if !is_decided {
+                addresses.push(address);
+                undecided.push((entry, object));
+            }
         }
-        if versions.is_empty() {
-            let dot = Dot { actor: Actor(1), seq: 1 };
-            versions.push(Version { dot, op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
+        let results = self.read_strong(&addresses).await?;
+        for ((address, (entry, object)), siblings) in addresses.iter().zip(undecided).zip(results) {
+            siblings.iter().for_each(|sibling| self.note_token(sibling.clock));
+            if let Some(decided) = corrected(&object, siblings) {
+                *entry = encode(address, &decided);
+            }
         }
-        let context = versions.iter().map(|version| version.dot).collect();
-        *entry = encode(&address, &Object { versions, context, ..Object::new() });
         Ok(())
+    }
+
+    /// The values of strong keys of one partition, in the same order.
+    async fn read_strong(&self, addresses: &[Address]) -> Result<Vec<Vec<Sibling>>> {
+        let Some(id) = self.backup.get() else {
+            let read = |address| retry(self.wait, async move || self.cluster.read(address).await);
+            return stream::iter(addresses).map(read).buffered(READ_KEYS_MAX).try_collect().await;
+        };
+        let mut results = Vec::with_capacity(addresses.len());
+        while let Some(first) = addresses.get(results.len()) {
+            let batch = &addresses[results.len()..addresses.len().min(results.len() + READ_KEYS_MAX)];
+            let read = async |owner| self.cluster.read_announced(owner, id, batch).await;
+            results.extend(self.ask_any_owner(&first.store_key, read).await?);
+        }
+        Ok(results)
+    }
+
+    /// Sends a request to the owners of a key in turn, until one answers.
+    pub(crate) async fn ask_any_owner<T>(
+        &self,
+        key: &StoreKey,
+        ask: impl AsyncFn(NodeIndex) -> Result<T>,
+    ) -> Result<T> {
+        retry(self.wait, async || {
+            let Placement { mut owners, force_removed, .. } = self.cluster.placement(key);
+            owners.retain(|owner| !force_removed.contains(owner));
+            owners.sort_by_key(|owner| self.suspects.borrow().contains(owner));
+            let mut first_error = None;
+            for owner in owners {
+                match ask(owner).await {
+                    Err(error) if error.kind == ErrorKind::Unavailable => {
+                        self.suspects.borrow_mut().insert(owner);
+                        first_error.get_or_insert(error);
+                    }
+                    result => return result,
+                }
+            }
+            Err(first_error.unwrap_or_else(|| AdminError::new(ErrorKind::Unavailable, "a partition has no owner")))
+        })
+        .await
     }
 
     fn note_token(&self, clock: u64) {
@@ -187,6 +228,26 @@ fn merge(copies: &[ExportedRecord]) -> Result<Option<ExportedRecord>> {
         address = Some(Address { store_key: copy.key, bucket, key });
     }
     Ok(address.map(|address| encode(&address, &merged)))
+}
+
+/// The object that has the result of a strong read; `None` if this one does.
+fn corrected(object: &Object, siblings: Vec<Sibling>) -> Option<Object> {
+    let version = |(seq, Sibling { value, hash, clock, expires, .. })| {
+        let (dot, content) = (Dot { actor: Actor(1), seq }, Content::Value { bytes: value, hash });
+        Version { dot, op_id: OpId::NONE, clock, expires, content }
+    };
+    let mut versions: Vec<Version> = (1..).zip(siblings).map(version).collect();
+    let value = |version: &Version| (version.clock, version.expires, version.content.clone());
+    if object.live().map(value).eq(versions.iter().map(value)) {
+        return None;
+    }
+    if versions.is_empty() {
+        let clock = object.versions.iter().map(|version| version.clock).max().unwrap_or(0);
+        let dot = Dot { actor: Actor(1), seq: 1 };
+        versions.push(Version { dot, op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
+    }
+    let context = versions.iter().map(|version| version.dot).collect();
+    Some(Object { versions, context, ..Object::new() })
 }
 
 fn encode(address: &Address, object: &Object) -> ExportedRecord {

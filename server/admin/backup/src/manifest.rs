@@ -50,6 +50,8 @@ pub(crate) struct Manifest {
     pub(crate) last_drop: Option<u64>,
     /// Whether this cluster has taken over the backup location by making a full backup.
     pub(crate) is_exclusive: bool,
+    /// Whether the cluster had used transactions, which a partial restore can split.
+    pub(crate) has_transactions: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

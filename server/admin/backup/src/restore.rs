@@ -201,6 +201,9 @@ impl Restore<'_> {
             return Ok(noted.clone());
         }
         let verified = self.verify().await?;
+        if !self.source.damage.borrow().is_empty() {
+            self.warn_of_split_transactions(&verified);
+        }
         // The verification may have taken long, and a cluster that is in use by now must not be closed.
         let reports = self.reports().await?;
         self.check_target(&reports)?;
@@ -222,6 +225,20 @@ impl Restore<'_> {
             crate::DAMAGED => error.next("choose another with --backup, or restore the rest with --skip-damaged"),
             _ => error,
         })
+    }
+
+    fn warn_of_split_transactions(&self, verified: &Verified) {
+        if self.source.manifest.has_transactions && self.has_strong_keys(verified) {
+            self.source.observer.note(
+                "warning: the backup's cluster used transactions, and this may restore only some of the keys of one; \
+                 only a complete restore into an empty cluster keeps them whole",
+            );
+        }
+    }
+
+    fn has_strong_keys(&self, verified: &Verified) -> bool {
+        let rule = |name: &String| self.source.manifest.properties(name.as_bytes()).conflict_rule;
+        verified.buckets.keys().any(|name| rule(name) == ConflictRule::Strong)
     }
 
     /// Closes the cluster to clients, and sets the buckets' properties and compression.
@@ -303,8 +320,7 @@ impl Restore<'_> {
 
     fn check_fit(&self, reports: &Reports, verified: &Verified) -> Result<()> {
         let manifest = self.source.manifest;
-        let is_strong = |name: &String| manifest.properties(name.as_bytes()).conflict_rule == ConflictRule::Strong;
-        let checks_clocks = verified.buckets.keys().any(is_strong) && !self.options.ignores_clocks;
+        let checks_clocks = self.has_strong_keys(verified) && !self.options.ignores_clocks;
         for (name, report) in reports {
             let is_too_large = self.is_whole() && verified.record_bytes_max > report.record_bytes_max;
             if is_too_large || verified.value_bytes_max > report.value_bytes_max {

@@ -6,6 +6,7 @@ mod limits;
 mod model;
 mod retention;
 mod simulation;
+mod transactions;
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +19,8 @@ use object_store::memory::InMemory;
 
 use self::model::{Model, STRONG};
 use crate::{
-    Observer, Repository, Result, Selection,
+    Announcement, Observer, Repository, Result, Selection,
+    cluster::Cluster,
     export::{Export, Previous},
     import::Source,
     location::Location,
@@ -53,6 +55,17 @@ async fn back_up_with(
     lease: Duration,
     meanwhile: impl AsyncFnOnce(),
 ) -> Result<BackupSummary> {
+    export(cluster, cluster.tick(), None, to, lease, meanwhile).await
+}
+
+async fn export(
+    cluster: &impl Cluster,
+    started_ms: u64,
+    announcement: Option<&Announcement>,
+    to: &Repository,
+    lease: Duration,
+    meanwhile: impl AsyncFnOnce(),
+) -> Result<BackupSummary> {
     let complete = async |manifest: &mut Manifest| {
         meanwhile().await;
         let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
@@ -60,10 +73,11 @@ async fn back_up_with(
         manifest.users = encode_users(&AccessTable::default());
         Ok(())
     };
-    let summary = BackupSummary { started_ms: cluster.tick(), incremental: true, ..BackupSummary::default() };
+    let summary = BackupSummary { started_ms, incremental: true, ..BackupSummary::default() };
     let reader = MajorityReader::new(cluster, Duration::ZERO);
     to.locked(lease, &Silent, async |lock| {
-        Export::begin(to, lock, reader, summary, Previous::find(to, &Silent).await?, &Silent).await?.run(complete).await
+        let export = Export::begin(to, lock, reader, summary, Previous::find(to, &Silent).await?, &Silent).await?;
+        export.run(announcement, complete).await
     })
     .await
 }

@@ -2,7 +2,8 @@
 //! restores the backups.
 
 pub use reports::backup::{
-    BackupAction, BackupHistory, BackupReport, BackupSummary, FORGOTTEN_DROPS, LogPage, RestoreProgress, drop_hash,
+    BackupAction, BackupHistory, BackupReport, BackupSummary, FORGOTTEN_DROPS, LogPage, READ_KEYS_MAX, RestoreProgress,
+    StrongKey, StrongValue, TransactionState, drop_hash,
 };
 
 use crate::{

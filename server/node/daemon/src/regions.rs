@@ -80,6 +80,7 @@ fn handle(replicator: &Shared, message: Message) {
         Message::Audit(ask, to) => answer(host, to, async move { this.answer_audit(ask).await }),
         Message::Drain(to) => answer(host, to, async move { this.drain().await }),
         Message::AwaitQueues(to) => answer(host, to, async move { this.await_queues().await }),
+        Message::Pull(position, to) => answer(host, to, async move { this.pull_from_primary(position).await }),
         Message::Turn(to) => drop(to.send(Ok(()))),
         Message::Flush(to) => answer(host, to, async move {
             while !this.is_flushed() {

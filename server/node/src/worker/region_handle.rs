@@ -46,6 +46,8 @@ pub enum Message {
     Flush(Answer<()>),
     /// Answered when the other regions have sent what they had queued for this one.
     AwaitQueues(Answer<()>),
+    /// Answered when the partition with this ring position has what the primary region had.
+    Pull(u64, Answer<()>),
 }
 
 pub struct RegionHandle {

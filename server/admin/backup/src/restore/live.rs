@@ -97,6 +97,7 @@ impl Restore<'_> {
         if is_foreign {
             observer.note(&format!("warning: backup {} is of another cluster", manifest.summary.id));
         }
+        self.warn_of_split_transactions(&verified);
         if restored.overwritten > 0 {
             let keys = format::grouped(restored.overwritten);
             observer

@@ -6,7 +6,10 @@ use std::{
     collections::BTreeMap,
 };
 
-use admin::{AdminError, ErrorKind, backup::LogPage};
+use admin::{
+    AdminError, ErrorKind,
+    backup::{BackupAction, LogPage, TransactionState},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use dynamo::{
@@ -237,5 +240,17 @@ impl Cluster for Model {
             self.store(address, &self.mint(address, Some(value.clone()), at > 0), self.all());
         }
         Ok(())
+    }
+
+    async fn announce(&self, _: BackupAction) -> Result<TransactionState> {
+        unreachable!("a cluster without transactions needs no announcement")
+    }
+
+    async fn read_announced(&self, _: NodeIndex, _: u64, _: &[Address]) -> Result<Vec<Vec<Sibling>>> {
+        unreachable!("the backup is not announced")
+    }
+
+    async fn pull(&self, _: NodeIndex, _: &StoreKey) -> Result<()> {
+        unreachable!("the backup is not announced")
     }
 }

@@ -145,6 +145,6 @@ async fn check_restores(
     check(live.contents() == wanted, "a restore into a serving cluster differs")
 }
 
-fn check(holds: bool, violation: &str) -> Result<()> {
+pub(super) fn check(holds: bool, violation: &str) -> Result<()> {
     if holds { Ok(()) } else { Err(AdminError::failed(violation)) }
 }

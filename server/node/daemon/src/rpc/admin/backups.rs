@@ -2,6 +2,7 @@
 //! the cluster closed to clients during a restore. The backup command chooses the replicas and counts their replies.
 
 mod log;
+mod transactions;
 
 use std::{
     sync::Arc,
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use control::ClusterState;
 use dynamo::{
     access::{AccessTable, Role},
-    ident::StoreKey,
+    ident::{RECORDS_BUCKET, StoreKey},
     index::{Catalog, Definition},
     operation::{ErrorCode, Failure},
     record,
@@ -23,8 +24,8 @@ use dynamo::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reports::{
     backup::{
-        BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
-        SETTING_PROGRESS, SETTING_RESTORED, SETTING_RESTORING, drops, lineages, record_drop, text_of,
+        BackupAction, BackupHistory, BackupReport, BackupSummary, READ_KEYS_MAX, SETTING_HISTORY, SETTING_IMPORTING,
+        SETTING_LINEAGE, SETTING_PROGRESS, SETTING_RESTORED, SETTING_RESTORING, drops, lineages, record_drop, text_of,
     },
     names::list,
     settings::{Saved, saved, saved_indexes, saved_names},
@@ -45,6 +46,9 @@ const CALLS_MAX: usize = 32;
 
 /// How long dropping a bucket waits for the other members to record it. Slower ones learn of it in the background.
 const SPREAD_WAIT: Duration = Duration::from_millis(500);
+
+/// Size limit for a page of records or values; the same as for a scan.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// Maximum change log retention for backups: enough for weekly ones. After a longer interval, an incremental backup
 /// scans all keys.
@@ -79,7 +83,10 @@ impl Admin {
         };
         // The partition may have been handed off and removed during the read.
         check_owner_of(&self.driver, request.epoch, &first)?;
-        records.retain(|(key, _)| *key <= last);
+        if !request.with_transactions {
+            self.check_no_transactions(&records).await?;
+        }
+        records.retain(|(key, record)| *key <= last && record::bucket(record) != Some(RECORDS_BUCKET.as_bytes()));
         let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
         let mut records: Vec<_> = records.into_iter().map(|(key, record)| request.entry(key, record)).collect();
         // After a promotion, only a strong read can determine whether votes still count.
@@ -160,9 +167,18 @@ impl Admin {
         }
         match bounded(action)? {
             BackupAction::Status => {}
-            BackupAction::Changes { cursor } => {
+            BackupAction::Changes { cursor, with_transactions } => {
+                if !with_transactions {
+                    self.check_no_transactions(&[]).await?;
+                }
                 return Ok(BackupReport { log: self.log_page(&cursor).await?, ..BackupReport::default() });
             }
+            BackupAction::BeginBackup => return self.begin_backup().await,
+            BackupAction::RenewBackup { id } => return self.renew_backup(id).await,
+            BackupAction::CheckTransactions => return self.transaction_state(None).await,
+            BackupAction::EndBackup { id } => return self.end_backup(id).await,
+            BackupAction::Pull { position } => return self.pull_from_primary(position).await,
+            BackupAction::Read { id, keys } => return self.read_for_backup(id, &keys).await,
             BackupAction::KeepLog { retention_ms, is_explicit } => {
                 return self.keep_log(retention_ms, is_explicit).await;
             }
@@ -230,13 +246,14 @@ impl Admin {
             progress: self.setting(SETTING_PROGRESS).await?.and_then(|json| serde_json::from_str(&json).ok()),
             settings,
             users,
-            records: node.store.status().records() + hints,
+            records: self.records_without_lists().await? + hints,
             wall_ms: wall_ms(),
             value_bytes_max: node.config.value_bytes_max.into(),
             record_bytes_max: node.membership.record_bytes_max() as u64,
             has_secret: !node.membership.secrets.known().current.is_default(),
             lineages: lineages(&table),
             drops: Some(drops(&table)),
+            allows_transactions: self.allows_transactions(),
             ..BackupReport::default()
         })
     }
@@ -326,7 +343,7 @@ impl Admin {
     }
 }
 
-/// Limits what the backup role can make nodes store.
+/// Limits what the backup role can make nodes store or do.
 fn bounded(action: BackupAction) -> Result<BackupAction, Failure> {
     /// Twice what `backup create` sends.
     const LINEAGE_BYTES_MAX: usize = 64;
@@ -337,6 +354,7 @@ fn bounded(action: BackupAction) -> Result<BackupAction, Failure> {
         BackupAction::Identify { lineage } if lineage.len() > LINEAGE_BYTES_MAX => {
             Err(invalid("the lineage is too long"))
         }
+        BackupAction::Read { keys, .. } if keys.len() > READ_KEYS_MAX => Err(invalid("a read has too many keys")),
         other => Ok(other),
     }
 }
@@ -347,7 +365,9 @@ fn invalid(what: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::{BackupAction, bounded};
+    use reports::backup::StrongKey;
+
+    use super::{BackupAction, READ_KEYS_MAX, bounded};
 
     #[test]
     fn the_retention_and_the_lineage_are_bounded() {
@@ -355,5 +375,12 @@ mod tests {
         assert!(matches!(kept, Ok(BackupAction::KeepLog { retention_ms: 691_200_000, .. })));
         let is_accepted = |bytes: usize| bounded(BackupAction::Identify { lineage: "a".repeat(bytes) }).is_ok();
         assert_eq!([32, 65].map(is_accepted), [true, false]);
+    }
+
+    #[test]
+    fn the_keys_of_a_read_are_bounded() {
+        let key = StrongKey { bucket: String::new(), key: String::new() };
+        let is_accepted = |count| bounded(BackupAction::Read { id: 1, keys: vec![key.clone(); count] }).is_ok();
+        assert_eq!([READ_KEYS_MAX, READ_KEYS_MAX + 1].map(is_accepted), [true, false]);
     }
 }

@@ -9,7 +9,7 @@ use control::ClusterState;
 use dynamo::{
     access::StorageChange,
     feed::log::{ALL_BUCKETS, PAGE_ENTRIES_MAX, Page, Position, Request},
-    ident::StoreKey,
+    ident::{RECORDS_BUCKET, StoreKey},
     operation::{ErrorCode, Failure},
     record::RecordError,
     replica::ReplicaReply,
@@ -19,11 +19,8 @@ use reports::backup::{BackupReport, LogPage};
 use schema::convert::encode_store_keys;
 use server::membership::unblocked;
 
-use super::{Admin, CALLS_MAX};
+use super::{Admin, CALLS_MAX, PAGE_BYTES};
 use crate::{background::tables::compare_users, host::NodeHost};
-
-/// Size limit for a page of records; the same as for a scan.
-const PAGE_BYTES: usize = 1 << 20;
 
 /// Maximum number of polls while waiting for a newly enabled log to start, which happens at each shard's next commit.
 /// Without this wait, the next backup would need a full scan.
@@ -65,13 +62,15 @@ impl Admin {
         let page = self.read_log(Request { bucket: ALL_BUCKETS.into(), after, limit, ..Request::default() }).await?;
         let has_gap = !fits || page.gap.is_some();
         let next = if has_gap { &page.end } else { &page.next };
-        let keys: Vec<_> = page.entries.iter().map(|entry| StoreKey::of(&entry.bucket, &entry.key)).collect();
+        let entries = page.entries.iter().filter(|entry| entry.bucket != RECORDS_BUCKET.as_bytes());
+        let keys: Vec<_> = entries.map(|entry| StoreKey::of(&entry.bucket, &entry.key)).collect();
+        let has_more = next.iter().zip(&page.end).any(|(next, end)| next.index < end.index);
         Ok(LogPage {
             keys: STANDARD.encode(encode_store_keys(&keys)),
             cursor: next.iter().flat_map(|position| [position.index, position.run]).collect(),
             has_gap,
-            has_more: next.iter().zip(&page.end).any(|(next, end)| next.index < end.index),
-            records: node.store.status().records(),
+            has_more,
+            records: if has_more { 0 } else { self.records_without_transactions().await? },
         })
     }
 
