@@ -23,6 +23,10 @@ pub const BYTES_MAX: usize = 4 << 20;
 /// Whoever waits for an attempt may abort it at this age. Distant nodes allow for their round trips in addition.
 pub const PATIENCE_MS: u64 = 500;
 
+/// A transaction that has been trying for longer gets as long again for its attempt, up to this. Otherwise waiters could
+/// abort every attempt on slow nodes.
+pub const PATIENCE_MAX_MS: u64 = 4_000;
+
 /// An attempt of this age is aborted even if nothing waits for it.
 pub const ABANDONED_MS: u64 = 10_000;
 

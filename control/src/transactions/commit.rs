@@ -9,7 +9,7 @@ use dynamo::{
     ident::OpId,
     operation::{Answer, ErrorCode, Failure, Outcome, Part, Receipt, RecordStep, Reply, Step, Transaction},
     tick::Tick,
-    transaction::{AttemptId, Commit, RecordKey, State, Status, Terms},
+    transaction::{AttemptId, Commit, PATIENCE_MAX_MS, PATIENCE_MS, RecordKey, State, Status, Terms},
 };
 use futures_util::future::join_all;
 
@@ -57,8 +57,7 @@ impl Request {
             if status.as_ref().is_some_and(|status| status.terms.nonce == nonce && status.state == State::Pending)
                 && let Some(pending) = status
             {
-                // Taken this late, it orders transactions almost as their prepares arrive, so that few are aborted.
-                let priority = *priority.get_or_insert_with(|| next_priority(host));
+                let priority = *priority.get_or_insert_with(|| self.priority(host));
                 *is_in_doubt = false;
                 (status, receipt) = self.attempt(host, &pending, priority, is_in_doubt).await?;
             }
@@ -76,6 +75,15 @@ impl Request {
                 return Err(Failure::new(ErrorCode::QuorumTimeout, message));
             }
         }
+    }
+
+    /// The time just before the first prepares, which orders transactions almost as those arrive, so that few are aborted.
+    /// A request that the client has retried keeps the age of its stamp.
+    fn priority(&self, host: &impl Host) -> u64 {
+        let (last, wall_ms) = (&host.shared().last_priority, host.wall_ms());
+        last.set(hlc::next(wall_ms, [last.get()]));
+        let age_ms = wall_ms.saturating_sub(hlc::wall_ms_of(self.op_id.sequence));
+        if age_ms < PATIENCE_MS { last.get() } else { last.get() - hlc::clock_of(age_ms.min(PATIENCE_MAX_MS)) }
     }
 
     async fn begin(&self, host: &impl Host, nonce: u64, hash: u128) -> Result<(Option<Status>, Receipt), Failure> {
@@ -173,13 +181,6 @@ impl Request {
         prepared.iter().flat_map(|(_, backups)| backups).for_each(|backup| exclusions.inherit(*backup));
         Ok(State::Committed(Commit { tokens: prepared.iter().map(|(token, _)| *token).collect(), exclusions }))
     }
-}
-
-/// Increases with every call, even within a millisecond. It follows a clock that is set back.
-fn next_priority(host: &impl Host) -> u64 {
-    let last = &host.shared().last_priority;
-    last.set(hlc::next(host.wall_ms(), [last.get()]));
-    last.get()
 }
 
 fn in_doubt(failure: Failure) -> Failure {

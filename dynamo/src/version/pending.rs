@@ -28,7 +28,7 @@ pub struct Intent {
     pub attempt: AttemptId,
     /// Identifies the round that set it ([`crate::transaction::Commit::tokens`]).
     pub token: u64,
-    /// The lower value belongs to the older transaction, which does not wait for a younger one.
+    /// The clock at which its transaction began. An older transaction does not wait for a younger one.
     pub priority: u64,
     pub since_ms: u64,
 }

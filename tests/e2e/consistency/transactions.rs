@@ -56,8 +56,8 @@ fn all_actions_take_effect_or_none() {
         assert_eq!((text(&b, "n").await.as_deref(), &context(&b, "read").await), (Some("0"), &read));
         assert_false(change(1).await, 1);
 
-        a.put("brief", "7").ttl(Duration::from_millis(300)).await.unwrap();
-        let brief = a.get("brief").lookup().await.unwrap().context().clone();
+        let stored = a.put("brief", "7").ttl(Duration::from_millis(300)).await.unwrap();
+        let brief = stored.context().unwrap().clone();
         tokio::time::sleep(Duration::from_millis(400)).await;
         assert_false(db.transaction().put(&a, "brief", "8").context(&brief).commit().await, 0);
         db.transaction().increment(&a, "brief", 1).commit().await.unwrap();

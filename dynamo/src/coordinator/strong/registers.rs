@@ -148,7 +148,7 @@ impl Registers {
         let (now, margin) = (hlc::clock_of(wall_ms), hlc::clock_of(hlc::AHEAD_MS_MAX));
         let near = |stamp: u64| stamp.clamp(now.saturating_sub(margin), now.saturating_add(margin));
         let order = change.as_ref().map_or(0, |change| match &change.mutation {
-            Mutation::Prepare(preparation) => near(preparation.priority),
+            Mutation::Prepare(preparation) => preparation.priority.min(now.saturating_add(margin)).max(1),
             // Behind every transaction that may already have an intent.
             Mutation::Step(step) if matches!(**step, Step::Read { .. }) => hlc::clock_of(wall_ms + 1),
             Mutation::Step(_) => 0,

@@ -14,7 +14,7 @@ use crate::{
     hlc,
     ident::OpId,
     operation::{Answer, ErrorCode, Failure, Increment, inherited_expiry},
-    transaction::{ABANDONED_MS, AttemptId, Commit, backups::Exclusions},
+    transaction::{ABANDONED_MS, AttemptId, Commit, PATIENCE_MAX_MS, backups::Exclusions},
     version::{
         Content,
         pending::{Effect, INTENTS_MAX, Intent, Saved},
@@ -49,8 +49,9 @@ impl Round {
     /// The intents whose attempts should be aborted unless they are decided, and then be resolved. A transaction never
     /// waits for a younger one (wound-wait), so waits form no cycles.
     pub(in crate::coordinator) fn obstacles(&self) -> impl Iterator<Item = &Intent> {
-        let patience_ms = if self.waits.is_awaited { self.rules.patience_ms } else { ABANDONED_MS };
-        self.pending.intents.iter().filter(move |intent| {
+        self.pending.intents.iter().filter(|intent| {
+            let tried_ms = intent.since_ms.saturating_sub(hlc::wall_ms_of(intent.priority)).min(PATIENCE_MAX_MS);
+            let patience_ms = if self.waits.is_awaited { self.rules.patience_ms.max(tried_ms) } else { ABANDONED_MS };
             self.age_ms(intent.since_ms) >= patience_ms || self.waits.oldest.is_some_and(|it| it <= intent.priority)
         })
     }

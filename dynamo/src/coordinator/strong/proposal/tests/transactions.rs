@@ -27,9 +27,9 @@ fn step(step: Step) -> Change {
     Change { mutation: Mutation::Step(Arc::new(step)), op_id: OpId::NONE, seen_clock: 0, expires: 0 }
 }
 
-/// Its priority is its number.
+/// Its number is also its rank by age.
 fn prepare(number: u64, expected: Expected, effect: Effect) -> Change {
-    let preparation = Preparation { attempt: attempt(number), priority: number, expected, effect };
+    let preparation = Preparation { attempt: attempt(number), priority: NOW + number, expected, effect };
     Change { mutation: Mutation::Prepare(Box::new(preparation)), op_id: OpId::NONE, seen_clock: 0, expires: 0 }
 }
 
