@@ -24,16 +24,17 @@ const OTHER_FILES: u64 = 8_192;
 /// Serve strong buckets over the Redis protocol, for session, cache, lock and rate-limit libraries.
 #[derive(Debug, Args)]
 #[command(after_help = "The proxy stores nothing. Run it beside each application, or run several behind a TCP load \
-        balancer. It serves strings, hashes, TTLs and scans, and transactions and Lua scripts on one key. Callers send a \
-        Quorate token as their password; the proxy's own credentials are only for its checks. SIGTERM drains it.
+        balancer. It serves strings, hashes, TTLs, scans, transactions and Lua scripts. Callers send a Quorate \
+        token as their password; the proxy's own credentials are only for its checks. SIGTERM drains it.
 
 Examples:
   quorate bucket create sessions --conflict-rule strong
   quorate redis --database 0=sessions
   quorate redis --database 0=locks --database 1=cache,independent-keys --http-listen 127.0.0.1:9121")]
 pub struct Redis {
-    /// Serve a strong bucket as this database. Can be repeated. With independent-keys, MSET, MULTI and RENAME accept
-    /// several keys but are atomic only for each, and pipelines are faster but ordered only for each key.
+    /// Serve a strong bucket as this database. Can be repeated. With independent-keys, commands such as MSET, DEL and
+    /// MULTI are faster and can have more than 100 keys, but are atomic only for each. Pipelines are faster too, but
+    /// ordered only for each key.
     #[arg(long = "database", value_name = "NUMBER=BUCKET[,independent-keys]", required = true, value_parser = database)]
     databases: Vec<(u16, Database)>,
 

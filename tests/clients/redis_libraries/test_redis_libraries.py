@@ -39,24 +39,23 @@ LANGUAGES = {
     "go": ("GOTOOLCHAIN=local GOWORK=off go build -buildvcs=false -o redsync", []),
 }
 
-INDEPENDENT = ",independent-keys"
 # Recent clients try CLIENT MAINT_NOTIFICATIONS when they connect, and carry on without it.
 PROBE = ["client"]
-# For each library: its program and arguments, the database's options, and the commands that the proxy refuses.
+# For each library: its program and arguments, and the commands that the proxy refuses.
 LIBRARIES = {
-    "django": ("python/django_cache.py django.core.cache.backends.redis.RedisCache", INDEPENDENT, PROBE),
-    "django-redis": ("python/django_cache.py django_redis.cache.RedisCache", INDEPENDENT, PROBE),
-    "flask-session": ("python/flask_sessions.py", "", PROBE),
-    "limits": ("python/rate_limits.py", "", PROBE),
-    "redis-py-lock": ("python/redis_lock.py", "", PROBE),
-    "connect-redis": ("node/connect-redis.mjs", "", PROBE),
-    "rate-limiter-flexible-ioredis": ("node/rate-limiter-flexible.mjs ioredis", "", PROBE),
-    "rate-limiter-flexible-redis": ("node/rate-limiter-flexible.mjs redis", "", PROBE),
-    "php-sessions": ("php/sessions.php", "", []),
-    "laravel": ("php/laravel.php", INDEPENDENT, []),
-    "rails": ("ruby/rails_cache.rb", INDEPENDENT, []),
-    "spring-session": ("java/SpringSession.java", INDEPENDENT, PROBE),
-    "redsync": ("go/redsync", "", PROBE),
+    "django": ("python/django_cache.py django.core.cache.backends.redis.RedisCache", PROBE),
+    "django-redis": ("python/django_cache.py django_redis.cache.RedisCache", PROBE),
+    "flask-session": ("python/flask_sessions.py", PROBE),
+    "limits": ("python/rate_limits.py", PROBE),
+    "redis-py-lock": ("python/redis_lock.py", PROBE),
+    "connect-redis": ("node/connect-redis.mjs", PROBE),
+    "rate-limiter-flexible-ioredis": ("node/rate-limiter-flexible.mjs ioredis", PROBE),
+    "rate-limiter-flexible-redis": ("node/rate-limiter-flexible.mjs redis", PROBE),
+    "php-sessions": ("php/sessions.php", []),
+    "laravel": ("php/laravel.php", []),
+    "rails": ("ruby/rails_cache.rb", []),
+    "spring-session": ("java/SpringSession.java", PROBE),
+    "redsync": ("go/redsync", PROBE),
 }
 SITES = {"django": "python/django_site.py", "flask": "python/flask_site.py", "express": "node/express-site.mjs"}
 BUCKETS = (f"bucket-{number}" for number in count())
@@ -132,8 +131,8 @@ def bucket(cluster):
 
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_a_library_works_unchanged(cluster, bucket, library):
-    program, options, refused = LIBRARIES[library]
-    with Proxy(cluster.endpoints, f"--database=0={bucket}{options}") as proxy:
+    program, refused = LIBRARIES[library]
+    with Proxy(cluster.endpoints, f"--database=0={bucket}") as proxy:
         subprocess.run(command(program, f"{proxy.url}/0"), check=True, timeout=WAIT_SECONDS)
         assert proxy.metric("commands_total") > 0
         check_refusals(proxy, refused)

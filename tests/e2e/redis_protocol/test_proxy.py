@@ -50,16 +50,12 @@ def call(proxy):
         yield connection
 
 
-def test_what_is_not_atomic_is_refused_counted_and_logged(proxy, call):
-    refused = [call("MSET", "a", 1, "b", 2), call("RENAME", "a", "b")]
-    refused.append(call.pipeline([["MULTI"], ["SET", "a", 1], ["SET", "b", 2], ["EXEC"]])[-1])
-    assert all("independent-keys" in reply.text for reply in refused)
+def test_what_is_not_supported_is_refused_counted_and_logged(proxy, call):
+    assert call.pipeline([["MULTI"], ["DEL", *range(101)], ["EXEC"]])[-1].code == "ERR"
     call("SELECT", 1)
     for command in (
         ["LPUSH", "a", 1],
-        ["MSETNX", "a", 1],
-        ["WATCH", "a", "b"],
-        ["EVAL", "return 1", 2, "a", "b"],
+        ["WATCH", *range(101)],
         ["EVAL", "redis.call('SET', 'a', 1) redis.pcall('SET', 'b', 1)", 1, "a"],
         ["SET", "", 1],
         ["SET", "k" * 1025, 1],
@@ -69,11 +65,11 @@ def test_what_is_not_atomic_is_refused_counted_and_logged(proxy, call):
         assert call(*command).code == "ERR", command
     call("SELECT", 1)
     assert call.pipeline([["MULTI"], ["SET", "a", 1], ["EXEC"]])[-1].code == "EXECABORT", "its WATCH was refused"
-    again = [["WATCH", "a"], ["WATCH", "b"], ["WATCH", "a"], ["MULTI"], ["SET", "a", 1], ["EXEC"]]
+    again = [["WATCH", "a"], ["WATCH", *range(100)], ["WATCH", "a"], ["MULTI"], ["SET", "a", 1], ["EXEC"]]
     assert call.pipeline(again)[-1] == Null("*"), "a change before the last WATCH would go unnoticed"
     assert call.pipeline([["SET", "a", 1], ["DEL", "a", ""], ["DEL", "a"]])[2] == 1
-    assert call.pipeline([["WATCH", "a"], ["MULTI"], ["SET", "b", 1], ["EXEC"]])[-1].code == "ERR"
-    assert call.pipeline([["DBSIZE"], ["SELECT", 0], ["DBSIZE"]]) == [0, "OK", 0]
+    assert call.pipeline([["WATCH", "a"], ["SELECT", 0], ["MULTI"], ["SET", "a", 1], ["EXEC"]])[-1].code == "ERR"
+    assert call.pipeline([["DBSIZE"], ["SELECT", 1], ["DBSIZE"]]) == [0, "OK", 0]
     counts = [proxy.metric(f'refusals_total{{command="{name}"}}') for name in ("lpush", "exec", "set")]
     assert counts == [1, 2, 3]
     wait_until(lambda: "lpush" in proxy.log().lower())

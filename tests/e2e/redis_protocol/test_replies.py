@@ -31,6 +31,12 @@ SCRIPTS = [
     "return redis.error_reply('MINE failed')",
     "return {redis.status_reply('fine'), redis.sha1hex(ARGV[1])}",
 ]
+TWO_KEY_SCRIPTS = [
+    "return redis.call('RENAME', KEYS[1], KEYS[2])",
+    "return redis.call('MGET', KEYS[2], KEYS[1])",
+    "redis.call('SET', KEYS[1], 5) return redis.call('HLEN', KEYS[2])",
+    "return redis.call('SET', KEYS[2], redis.call('GETDEL', KEYS[1]) or 1, 'KEEPTTL')",
+]
 
 
 class Commands:
@@ -82,6 +88,17 @@ class Commands:
         command = [name, key, *arguments]
         return command[:-1] if self.random.random() < 0.02 else command
 
+    def on_keys(self) -> list[object]:
+        pick = self.random.choice
+        pairs = [part for key in self.some(KEYS) for part in (key, pick(VALUES))]
+        commands: list[list[object]] = [
+            [pick(["MGET", "DEL", "UNLINK", "EXISTS"]), *self.some(KEYS)],
+            [pick(["MSET", "MSETNX"]), *pairs],
+            [pick(["RENAME", "RENAMENX"]), pick(KEYS), pick(KEYS)],
+            ["EVAL", pick(TWO_KEY_SCRIPTS), 2, pick(KEYS), pick(KEYS)],
+        ]
+        return commands[self.random.randrange(len(commands))]
+
     def batch(self):
         pick, key = self.random.choice, self.random.choice(KEYS)
         on_key = [self.on_key(key) for _ in range(self.random.randint(0, 4))]
@@ -94,9 +111,9 @@ class Commands:
                 [["MULTI"], *on_key, ["PING"], end],
                 [["MULTI"], *(self.on_key(pick(KEYS)) for _ in range(3)), ["MGET", *KEYS], end],
                 [["WATCH", key], pick([["GET", key], ["SET", key, next(self.hours)]]), ["MULTI"], *on_key, end],
-                [[pick(["MGET", "DEL", "UNLINK", "EXISTS"]), *self.some(KEYS)]],
-                [["MSET", *(part for key in self.some(KEYS) for part in (key, pick(VALUES)))]],
-                [["RENAME", key, pick(KEYS)]],
+                *([self.on_keys()] for _ in range(3)),
+                [["MULTI"], self.on_key(key), self.on_keys(), self.on_key(pick(KEYS)), end],
+                [["WATCH", *self.some(KEYS)], ["SET", key, next(self.hours)], ["MULTI"], self.on_keys(), end],
                 [["KEYS", pick(PATTERNS)], ["DBSIZE"]],
                 [["SCAN", 0, "MATCH", pick(PATTERNS), "COUNT", 1000, *kind]],
                 [pick([["EXEC"], ["DISCARD"], ["ECHO", key], ["PING", key], ["UNWATCH"], ["NOSUCH"], ["FLUSHDB"]])],
@@ -138,21 +155,21 @@ def same(one, other):
 @pytest.fixture(scope="module")
 def proxy():
     with Cluster(1) as cluster:
-        create_buckets(cluster, "data")
-        with Proxy(cluster.endpoints, "--database=0=data,independent-keys") as proxy:
+        create_buckets(cluster, "data", "loose")
+        with Proxy(cluster.endpoints, "--database=0=data", "--database=1=loose,independent-keys") as proxy:
             yield proxy
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize(("protocol", "database"), [(2, 1), (3, 0)])
 @pytest.mark.parametrize(("server", "batches"), [("redis", 600), pytest.param("valkey", 8000, marks=pytest.mark.long)])
-def test_random_commands_get_the_same_replies(proxy, server, batches, protocol):
+def test_random_commands_get_the_same_replies(proxy, server, batches, protocol, database):
     program = valkey() if server == "valkey" else shutil.which("redis-server")
     if not program:
         pytest.skip("needs redis-server, and micromamba to install Valkey")
     commands = Commands(protocol, server == "valkey")
     with Redis(program) as real, Connection(real.port) as theirs, proxy.connect() as ours:
         for connection in (theirs, ours):
-            connection.pipeline([["HELLO", protocol], ["FLUSHDB"]])
+            connection.pipeline([["HELLO", protocol], ["SELECT", database], ["FLUSHDB"]])
         for _ in range(batches):
             batch = commands.batch()
             actual, expected = replies(ours, batch), replies(theirs, batch)

@@ -1,32 +1,43 @@
-//! Defines the Redis commands that operate on one key's [`State`], and how multi-key commands are split into them.
+//! Defines the Redis commands that operate on the [`State`] of keys, and how multi-key commands are split by key.
 
 mod expiry;
 mod hashes;
+mod keys;
 mod strings;
+
+use std::slice::Chunks;
 
 use bytes::Bytes;
 
 use crate::{
     reply::{NOT_AN_INTEGER, OK, Reply, error, quoted, refusal},
-    state::State,
+    state::{State, States},
 };
 use expiry::Unit::{Milliseconds, Seconds, UnixMilliseconds, UnixSeconds};
 
-/// Executes a command, given the arguments after the key. An error leaves the state unchanged.
-pub(crate) type Handler = fn(&mut State, &[Bytes]) -> Result<Reply, Reply>;
+/// Executes a command. An error leaves the state unchanged.
+type Function<T> = fn(&mut T, &[Bytes]) -> Result<Reply, Reply>;
+
+enum Handler {
+    /// Runs for each key by itself, and gets the arguments after that key.
+    EachKey(Function<State>),
+    /// Runs once, and gets all arguments after the name.
+    AllKeys(Function<States>),
+}
 
 pub(crate) struct Command {
     pub(crate) name: &'static str,
     /// As in Redis: the number of arguments including the name. A negative value gives the minimum number.
     pub(crate) arity: i8,
     pub(crate) keys: Keys,
-    pub(crate) handler: Handler,
+    handler: Handler,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keys {
     None,
     First,
+    FirstTwo,
     /// Each argument is a key, and the replies are added up.
     Counted,
     /// Each argument is a key, and the replies are listed.
@@ -35,12 +46,16 @@ pub(crate) enum Keys {
     Pairs,
 }
 
-const fn on_key(name: &'static str, arity: i8, handler: Handler) -> Command {
-    Command { name, arity, keys: Keys::First, handler }
+const fn on_key(name: &'static str, arity: i8, function: Function<State>) -> Command {
+    on_keys(name, arity, Keys::First, function)
 }
 
-const fn on_keys(name: &'static str, arity: i8, keys: Keys, handler: Handler) -> Command {
-    Command { name, arity, keys, handler }
+const fn on_keys(name: &'static str, arity: i8, keys: Keys, function: Function<State>) -> Command {
+    Command { name, arity, keys, handler: Handler::EachKey(function) }
+}
+
+const fn across_keys(name: &'static str, arity: i8, keys: Keys, function: Function<States>) -> Command {
+    Command { name, arity, keys, handler: Handler::AllKeys(function) }
 }
 
 pub(crate) static COMMANDS: &[Command] = &[
@@ -60,6 +75,9 @@ pub(crate) static COMMANDS: &[Command] = &[
     on_key("DECRBY", 3, strings::decrement),
     on_keys("MGET", -2, Keys::Listed, |state, _| Ok(state.string().unwrap_or(None).into())),
     on_keys("MSET", -3, Keys::Pairs, strings::set),
+    across_keys("MSETNX", -3, Keys::Pairs, keys::set_all_if_absent),
+    across_keys("RENAME", 3, Keys::FirstTwo, keys::rename),
+    across_keys("RENAMENX", 3, Keys::FirstTwo, keys::rename_if_absent),
     on_keys("DEL", -2, Keys::Counted, delete),
     on_keys("UNLINK", -2, Keys::Counted, delete),
     on_keys("EXISTS", -2, Keys::Counted, |state, _| Ok(state.entry().is_some().into())),
@@ -103,6 +121,41 @@ impl Command {
         Ok(command)
     }
 
+    /// Runs the whole command, given the arguments after its name.
+    pub(crate) fn apply(&self, states: &mut States, arguments: &[Bytes]) -> Result<Reply, Reply> {
+        match self.handler {
+            Handler::AllKeys(function) => function(states, arguments),
+            Handler::EachKey(function) if self.keys == Keys::None => {
+                function(&mut State::new(None, states.now_ms), arguments)
+            }
+            Handler::EachKey(function) => {
+                let replies = self.parts(arguments).map(|part| function(states.of(&part[0]), &part[1..]));
+                Ok(self.keys.combine(replies.collect::<Result<_, _>>()?))
+            }
+        }
+    }
+
+    /// Runs one part of a [separable](Self::is_separable) command, given the arguments after its key.
+    pub(crate) fn apply_part(&self, state: &mut State, arguments: &[Bytes]) -> Reply {
+        let Handler::EachKey(function) = self.handler else { panic!("{} is not separable", self.name) };
+        function(state, arguments).unwrap_or_else(|error| error)
+    }
+
+    /// Whether each of its [parts](Self::parts) can run without the others.
+    pub(crate) fn is_separable(&self) -> bool {
+        matches!(self.handler, Handler::EachKey(_))
+    }
+
+    /// Whether a part replaces its key without looking at it, as a plain `SET` does.
+    pub(crate) fn overwrites(&self, arguments: &[Bytes], now_ms: impl FnOnce() -> i64) -> bool {
+        if !self.is_separable() || self.only_reads_value() {
+            return false;
+        }
+        let mut probe = State::new(None, now_ms());
+        self.apply_part(&mut probe, arguments);
+        probe.changes > 0 && !probe.is_observed
+    }
+
     /// Whether it changes nothing, and its reply depends only on the key's value.
     pub(crate) fn only_reads_value(&self) -> bool {
         matches!(
@@ -124,11 +177,11 @@ impl Command {
     }
 
     /// Splits the arguments after the name into parts that each begin with a key.
-    pub(crate) fn parts<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a [Bytes]> + use<'a> {
+    pub(crate) fn parts<'a>(&self, arguments: &'a [Bytes]) -> Chunks<'a, Bytes> {
         match self.keys {
             Keys::None => arguments[..0].chunks(1),
             Keys::First => arguments.chunks(arguments.len()),
-            Keys::Counted | Keys::Listed => arguments.chunks(1),
+            Keys::FirstTwo | Keys::Counted | Keys::Listed => arguments.chunks(1),
             Keys::Pairs => arguments.chunks(2),
         }
     }
@@ -138,7 +191,7 @@ impl Keys {
     /// The reply of a command, from those of its parts.
     pub(crate) fn combine(self, mut replies: Vec<Reply>) -> Reply {
         match self {
-            Self::None | Self::First | Self::Pairs => replies.swap_remove(0),
+            Self::None | Self::First | Self::FirstTwo | Self::Pairs => replies.swap_remove(0),
             Self::Counted => Reply::count(replies.iter().filter(|reply| **reply == true.into()).count()),
             Self::Listed => Reply::Array(replies),
         }
@@ -175,10 +228,8 @@ pub(crate) fn wrong_arity(name: &[u8]) -> Reply {
 
 /// Clients recognize the first words, and fall back on older commands.
 fn unsupported(name: &[u8]) -> Reply {
-    refusal(format!(
-        "unknown command {}: Quorate serves strings, hashes, TTLs and scans, and transactions and scripts on one key",
-        quoted(name)
-    ))
+    let name = quoted(name);
+    refusal(format!("unknown command {name}: Quorate serves strings, hashes, TTLs, scans, transactions and scripts"))
 }
 
 fn add(text: Option<&Bytes>, amount: i64) -> Result<i64, Reply> {

@@ -2,18 +2,19 @@
 //! session, cache, lock and rate-limit libraries work unchanged (`docs/guides/redis-protocol.md`). It is an ordinary
 //! client of the cluster, and not a general replacement for Redis.
 //!
-//! A command, transaction or script is a function from one key's state to its next state and a reply (`state`,
+//! A command, transaction or script is a function from the states of its keys to their next states and a reply (`state`,
 //! `commands`, `script`). A `queue` per key applies all waiting commands between one read and one conditional write.
-//! `transaction` distributes commands to the queues of their keys, `ordered_reads` overlaps the reads of a pipeline, and
-//! `keyspace` implements the commands that scan. A `session` is the state of a `connection`, whose `link` buffers its
-//! `input` and `output`. Each request has a `deadline` from its arrival, and counts against the `memory` limit until its
-//! reply is sent.
+//! `transaction` distributes commands to the queues of their keys, and `atomic` runs them on several keys at once.
+//! `ordered_reads` overlaps the reads of a pipeline, and `keyspace` implements the commands that scan. A `session` is the
+//! state of a `connection`, whose `link` buffers its `input` and `output`. Each request has a `deadline` from its
+//! arrival, and counts against the `memory` limit until its reply is sent.
 //!
 //! Everything runs on one thread, except for the I/O thread of each user's client.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod addition;
+mod atomic;
 mod commands;
 mod connection;
 mod deadline;

@@ -5,6 +5,7 @@
 //! Jobs join a round only before its read. A job that joined later could miss a write that completed before the job
 //! began. No write is sent after the deadline of any job in it.
 
+mod hold;
 mod lone_read;
 
 use std::{
@@ -34,6 +35,7 @@ use crate::{
     state::{Entry, Expiry, State, Value},
     work::{Done, Guard, Version, Work},
 };
+pub(crate) use hold::Hold;
 use lone_read::Gathering;
 
 /// Maximum number of scans in flight, each of which holds several pages.
@@ -76,12 +78,16 @@ pub(crate) struct Queues {
     pub(crate) written_ms: Cell<u64>,
     /// Whether the cluster has stopped accepting the user's token.
     pub(crate) is_rejected: Cell<bool>,
-    /// The waiting jobs by key. A key has an entry while a task or a [lone read](lone_read) works on it.
-    waiting: RefCell<HashMap<Bytes, Waiting>>,
+    /// A key has an entry while a task works on it, or it has a [`Hold`].
+    waiting: RefCell<HashMap<Bytes, Rc<Waiting>>>,
     gathering: Gathering,
 }
 
-type Waiting = Rc<RefCell<VecDeque<Job>>>;
+#[derive(Default)]
+struct Waiting {
+    jobs: RefCell<VecDeque<Job>>,
+    holders: RefCell<VecDeque<oneshot::Sender<Hold>>>,
+}
 
 pub(crate) struct Failure {
     pub(crate) reply: Reply,
@@ -168,9 +174,9 @@ impl Queues {
             job.refuse(LATE);
         } else {
             match self.waiting.borrow_mut().entry(key) {
-                hash_map::Entry::Occupied(waiting) => waiting.get().borrow_mut().push_back(job),
+                hash_map::Entry::Occupied(waiting) => waiting.get().jobs.borrow_mut().push_back(job),
                 hash_map::Entry::Vacant(place) => {
-                    let waiting = Rc::new(RefCell::new([job].into()));
+                    let waiting = Rc::new(Waiting { jobs: RefCell::new([job].into()), ..Waiting::default() });
                     spawn_local(Rc::clone(self).work_on(place.key().clone(), Rc::clone(&waiting)));
                     place.insert(waiting);
                 }
@@ -188,28 +194,33 @@ impl Queues {
         }
     }
 
-    async fn work_on(self: Rc<Self>, key: Bytes, waiting: Waiting) {
+    async fn work_on(self: Rc<Self>, key: Bytes, waiting: Rc<Waiting>) {
         let mut conflicts = 0;
         let mut is_contended = self.counters.borrow().contains(&key[..]);
         let mut lacked_bytes = 0;
-        while !waiting.borrow().is_empty() {
+        while !waiting.jobs.borrow().is_empty() {
             let mut room = self.rounds.enter(lacked_bytes).await;
-            let jobs = take_round(&mut waiting.borrow_mut());
+            let jobs = take_round(&mut waiting.jobs.borrow_mut());
             let (again, has_conflicted) = self.round(&key, jobs, is_contended, &mut room).await;
             lacked_bytes = room.lacked_bytes;
             drop(room);
             conflicts = if has_conflicted { conflicts + 1 } else { 0 };
-            again.into_iter().rev().for_each(|job| waiting.borrow_mut().push_front(job));
+            again.into_iter().rev().for_each(|job| waiting.jobs.borrow_mut().push_front(job));
             if conflicts > CONFLICTS_BEFORE_YIELDING {
-                send_first_to_back(&mut waiting.borrow_mut());
+                send_first_to_back(&mut waiting.jobs.borrow_mut());
             }
             if has_conflicted {
                 is_contended = true;
-                let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
-                sleep((BACKOFF * (1 << DOUBLINGS_MAX.min(conflicts - 1))).mul_f64(share)).await;
+                back_off(conflicts).await;
+            }
+            // A round that has lacked room must wait for it in this task, or it would never get any.
+            if lacked_bytes == 0 && self.lend(&key, &waiting) {
+                return;
             }
         }
-        self.waiting.borrow_mut().remove(&key);
+        if !self.lend(&key, &waiting) {
+            self.waiting.borrow_mut().remove(&key);
+        }
     }
 
     /// The futures that write are boxed, so that the task of a key that is only read stays small.
@@ -409,13 +420,7 @@ impl Queues {
         version: Option<Version>,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let context = match version {
-            Some(Version { written_ms: None, .. }) => Some(Context::ABSENT),
-            Some(Version { context, expires, .. }) if state.is_expiry_observed && expires != 0 => {
-                Some(context.untouched(expires))
-            }
-            version => version.map(|version| version.context),
-        };
+        let context = version.map(|version| version.condition(&state));
         let entry = state.entry().map(|entry| (entry.value.encode(), entry.expiry));
         let has_new_expiry = state.has_new_expiry;
         // A decoded hash can be many times the size of its value.
@@ -439,13 +444,23 @@ impl Queues {
                 }
             }
         }?;
-        let ahead_max_ms = self.now_ms() as u64 + hlc::AHEAD_MS_MAX;
-        self.written_ms.update(|written_ms| written_ms.max(hlc::wall_ms_of(stored.clock).min(ahead_max_ms)));
+        self.note_write(stored.clock);
         Ok(())
     }
 
-    fn note(&self, error: &Error) {
+    pub(crate) fn note_write(&self, clock: u64) {
+        let ahead_max_ms = self.now_ms() as u64 + hlc::AHEAD_MS_MAX;
+        self.written_ms.update(|written_ms| written_ms.max(hlc::wall_ms_of(clock).min(ahead_max_ms)));
+    }
+
+    pub(crate) fn note(&self, error: &Error) {
         self.is_rejected.update(|is_rejected| is_rejected || matches!(error, Error::Unauthenticated(_)));
+    }
+}
+
+impl Waiting {
+    fn is_empty(&self) -> bool {
+        self.jobs.borrow().is_empty() && self.holders.borrow().is_empty()
     }
 }
 
@@ -463,6 +478,12 @@ impl Job {
     fn fail(self, reply: Reply, maybe_applied: bool) {
         drop(self.sender.send(Err(Failure { reply, maybe_applied })));
     }
+}
+
+/// Waits for a random time after this many conflicts in a row.
+pub(crate) async fn back_off(conflicts: u32) {
+    let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+    sleep((BACKOFF * (1 << DOUBLINGS_MAX.min(conflicts - 1))).mul_f64(share)).await;
 }
 
 fn take_round(waiting: &mut VecDeque<Job>) -> Vec<Job> {
@@ -516,6 +537,6 @@ fn replies(done: &Done) -> impl Iterator<Item = &Reply> {
     done.replies.iter().flatten()
 }
 
-fn timed_out() -> Reply {
+pub(crate) fn timed_out() -> Reply {
     try_again("the key was busy or unavailable for too long; nothing was changed")
 }

@@ -1,5 +1,5 @@
-//! Runs Redis Lua scripts on one key. All scripts share one sandboxed interpreter, with limited memory and time, no
-//! access to files, loaders or bytecode, and no mutable state that another script could see.
+//! Runs Redis Lua scripts on their declared keys. All scripts share one sandboxed interpreter, with limited memory and
+//! time, no access to files, loaders or bytecode, and no mutable state that another script could see.
 //!
 //! [`source`] and `lua51.lua` emulate Lua 5.1, `sandbox.lua` builds the scripts' environment, and [`values`] converts
 //! replies.
@@ -20,10 +20,10 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLi
 
 use crate::{
     BUFFER_BYTES_MAX,
-    commands::{Command, Keys, integer},
+    commands::{Command, integer},
     reply::{Reply, error, quoted, refusal},
     request::ARGUMENT_BYTES,
-    state::State,
+    state::{State, States},
 };
 
 /// Maximum run time of a script, which blocks all callers of the proxy while it runs. Libraries' scripts take
@@ -64,12 +64,14 @@ pub(crate) struct Call {
     scripts: Rc<Scripts>,
     function: Function,
     keys: Vec<Bytes>,
+    /// The distinct keys, in ascending order.
+    pub(crate) declared: Rc<[Bytes]>,
     arguments: Vec<Bytes>,
 }
 
 struct Running {
-    state: State,
-    key: Option<Bytes>,
+    states: States,
+    declared: Rc<[Bytes]>,
     deadline: Instant,
     /// Total size of the commands that the script has issued, which bounds how much it can add to a hash.
     sent_bytes: usize,
@@ -142,23 +144,32 @@ impl Scripts {
         let (keys, arguments) =
             split.ok_or_else(|| error("ERR Number of keys can't be greater than number of args"))?;
         let function = self.find(digest).ok_or_else(|| error("NOSCRIPT No matching script. Please use EVAL."))?;
-        if keys.iter().any(|key| *key != keys[0]) {
-            return Err(refusal("a script may have only one key; nothing was changed"));
-        }
-        Ok(Call { scripts: Rc::clone(self), function, keys: keys.to_vec(), arguments: arguments.to_vec() })
+        let mut declared = keys.to_vec();
+        declared.sort_unstable();
+        declared.dedup();
+        let (keys, declared, arguments) = (keys.to_vec(), declared.into(), arguments.to_vec());
+        Ok(Call { scripts: Rc::clone(self), function, keys, declared, arguments })
     }
 }
 
 impl Call {
-    pub(crate) fn key(&self) -> Option<&Bytes> {
-        self.keys.first()
+    /// Runs a script that has at most one key.
+    pub(crate) fn run_on_key(&self, state: &mut State) -> Reply {
+        let now_ms = state.now_ms;
+        let by_key = self.declared.iter().map(|key| (key.clone(), mem::take(state))).collect();
+        let mut states = States { by_key, now_ms };
+        let reply = self.run(&mut states);
+        if let Some((_, after)) = states.by_key.pop() {
+            *state = after;
+        }
+        reply
     }
 
     /// As in Redis, the writes before a script's own error remain.
-    pub(crate) fn run(&self, state: &mut State) -> Reply {
+    pub(crate) fn run(&self, states: &mut States) -> Reply {
         let Scripts { lua, runner, running, .. } = &*self.scripts;
-        let (key, deadline) = (self.key().cloned(), Instant::now() + TIME_MAX);
-        running.replace(Some(Running { state: state.clone(), key, deadline, sent_bytes: 0, refusal: None }));
+        let (declared, deadline) = (Rc::clone(&self.declared), Instant::now() + TIME_MAX);
+        running.replace(Some(Running { states: states.clone(), declared, deadline, sent_bytes: 0, refusal: None }));
         let list = |items: &[Bytes]| {
             lua.create_sequence_from(
                 items.iter().map(|item| lua.create_string(item)).collect::<mlua::Result<Vec<_>>>()?,
@@ -167,7 +178,7 @@ impl Call {
         let result = (|| runner.call((&self.function, list(&self.keys)?, list(&self.arguments)?)))();
         // Its last call may have been a long one.
         drop(with(running, |_| Ok(())));
-        let Running { state: mut after, refusal: refused, .. } = running.take().expect("it was set above");
+        let Running { states: after, refusal: refused, .. } = running.take().expect("it was set above");
         let reply = match (refused, result) {
             (Some(refused), _) => refused,
             (None, Ok((true, value))) => values::from_lua(&value, deadline),
@@ -175,7 +186,7 @@ impl Call {
             (None, Err(failed)) => refusal(format!("the script has failed: {failed}")),
         };
         if !matches!(reply, Reply::Refusal(_)) {
-            mem::swap(state, &mut after);
+            *states = after;
         }
         reply
     }
@@ -194,15 +205,11 @@ impl Running {
             return Err(refusal("the script's commands have more than 32 MiB; it changed nothing"));
         }
         let (command, arguments) = (Command::of(request)?, &request[1..]);
-        if command.keys == Keys::None {
-            return (command.handler)(&mut self.state, arguments);
-        }
-        if let Some(part) = command.parts(arguments).find(|part| Some(&part[0]) != self.key.as_ref()) {
+        if let Some(part) = command.parts(arguments).find(|part| self.declared.binary_search(&part[0]).is_err()) {
             let key = quoted(&part[0]);
-            return Err(refusal(format!("a script may use only its one declared key, not {key}; it changed nothing")));
+            return Err(refusal(format!("a script may use only its declared keys, not {key}; it changed nothing")));
         }
-        let replies = command.parts(arguments).map(|part| (command.handler)(&mut self.state, &part[1..]));
-        Ok(command.keys.combine(replies.collect::<Result<_, _>>()?))
+        command.apply(&mut self.states, arguments)
     }
 }
 

@@ -3,16 +3,20 @@
 mod introspection;
 
 use std::{
+    collections::BTreeSet,
     rc::Rc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use dynamo::transaction::KEYS_MAX;
+use futures_util::future::try_join_all;
 use tokio::task::spawn_local;
 
 use crate::{
     BUFFER_BYTES_MAX, Database,
-    commands::{check_arity, integer, is},
+    atomic::{self, Stop},
+    commands::{Keys, check_arity, integer, is},
     deadline::{Deadline, LATE},
     flush::{Lease, flush},
     keyspace,
@@ -22,7 +26,7 @@ use crate::{
     request::ARGUMENT_BYTES,
     script::Scripts,
     server::Shared,
-    transaction::{self, Plan, Watch, has_several_keys, not_atomic},
+    transaction::{self, Plan, Watch},
     users::User,
 };
 
@@ -37,7 +41,7 @@ const LOGIN_EXTRA: Duration = Duration::from_millis(500);
 const SESSION_COMMANDS: [&str; 4] = ["DISCARD", "MULTI", "SELECT", "UNWATCH"];
 
 /// The commands that the session handles itself instead of as a per-key [`Plan`], with their arities.
-const OWN_COMMANDS: [(&str, i8); 19] = [
+const OWN_COMMANDS: [(&str, i8); 18] = [
     ("AUTH", -2),
     ("CLIENT", -2),
     ("COMMAND", -1),
@@ -51,7 +55,6 @@ const OWN_COMMANDS: [(&str, i8); 19] = [
     ("KEYS", 2),
     ("MULTI", 1),
     ("QUIT", -1),
-    ("RENAME", 3),
     ("SCAN", -2),
     ("SCRIPT", -2),
     ("SELECT", 2),
@@ -81,8 +84,8 @@ pub(crate) struct Session {
 enum WatchState {
     #[default]
     Nothing,
-    /// The watched key, with the number of its database.
-    Key(u16, Watch),
+    /// The watched keys, with the number of their database.
+    Keys(u16, Vec<Watch>),
     /// `WATCH` failed. The caller may not have noticed, so its transaction must not run unguarded.
     Failed,
     /// Another `WATCH` followed, perhaps by the next user of a pooled connection. `EXEC` reports a change, so the
@@ -236,8 +239,6 @@ impl Session {
             ("FLUSHDB", false) => {
                 flush(&self.queues()?, &self.shared.flushes, arguments, deadline, &mut self.flush_lease).await
             }
-            ("RENAME", false) if !self.has_independent_keys() => Err(not_atomic("RENAME")),
-            ("RENAME", false) => transaction::rename(&self.queues()?, &arguments[0], &arguments[1], deadline).await,
             (_, false) => self.run(request, deadline).await,
         }
     }
@@ -269,12 +270,38 @@ impl Session {
 
     async fn run(&self, request: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
         let plan = self.plan(request)?;
-        if plan.needs_atomicity() && !self.has_independent_keys() {
-            return Err(not_atomic("MSET"));
-        }
         // Without a key, it needs no database.
         let queues = self.queues().or_else(|error| self.any_queues().filter(|_| !plan.has_keys()).ok_or(error))?;
-        Ok(transaction::run(&queues, &[plan], None, deadline).await?.and_then(|mut it| it.pop()).unwrap_or(Reply::Null))
+        if is(&request[0], "RENAME") && self.has_independent_keys() {
+            return transaction::rename(&queues, &request[1], &request[2], deadline).await;
+        }
+        // Applications read and delete any number of keys at once, and rarely need that to be atomic.
+        let may_split = matches!(plan.keys(), Keys::Counted | Keys::Listed);
+        let replies = self.run_all(&queues, &[plan], Vec::new(), may_split, deadline).await?;
+        Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Null))
+    }
+
+    /// Returns the reply of each plan, or `None` if a watched key has changed. With `may_split`, plans that can't be
+    /// atomic run key by key.
+    async fn run_all(
+        &self,
+        queues: &Rc<Queues>,
+        plans: &[Plan],
+        mut watches: Vec<Watch>,
+        may_split: bool,
+        deadline: Deadline,
+    ) -> Result<Option<Vec<Reply>>, Reply> {
+        let keys = atomic::keys(plans, &watches);
+        let is_separable = plans.iter().all(Plan::is_separable) && (keys.len() <= 1 || watches.is_empty());
+        if !is_separable || keys.len() > 1 && !self.has_independent_keys() {
+            match Box::pin(atomic::run(queues, plans, &watches, &keys, deadline)).await {
+                Ok(replies) => return Ok(replies),
+                Err(Stop::Failed(reply)) => return Err(reply),
+                Err(Stop::Unsupported(reason)) if !may_split => return Err(not_atomic(&reason, is_separable)),
+                Err(Stop::Unsupported(_)) => {}
+            }
+        }
+        transaction::run(queues, plans, watches.pop(), deadline).await
     }
 
     fn any_queues(&self) -> Option<Rc<Queues>> {
@@ -297,40 +324,37 @@ impl Session {
     async fn exec(&mut self, deadline: Deadline) -> Result<Reply, Reply> {
         let watch = std::mem::take(&mut self.watch);
         let multi = self.multi.take().ok_or_else(aborted)??;
-        let watch = match watch {
+        let watches = match watch {
             WatchState::Failed => return Err(aborted()),
             WatchState::Incomplete => return Ok(Reply::NullArray),
-            WatchState::Key(database, _) if database != self.database => {
-                return Err(refusal("the watched key is in another database; nothing was changed"));
-            }
-            WatchState::Key(_, watch) => Some(watch),
-            WatchState::Nothing => None,
+            WatchState::Keys(database, _) if database != self.database => return Err(watched_elsewhere()),
+            WatchState::Keys(_, watches) => watches,
+            WatchState::Nothing => Vec::new(),
         };
-        if has_several_keys(&multi.plans) && !self.has_independent_keys() {
-            return Err(not_atomic("MULTI"));
-        }
-        Ok(transaction::run(&self.queues()?, &multi.plans, watch, deadline)
-            .await?
-            .map_or(Reply::NullArray, Reply::Array))
+        let replies = self.run_all(&self.queues()?, &multi.plans, watches, false, deadline).await?;
+        Ok(replies.map_or(Reply::NullArray, Reply::Array))
     }
 
+    /// After an error, the caller sets [`WatchState::Failed`].
     async fn watch(&mut self, keys: &[Bytes], deadline: Deadline) -> Result<Reply, Reply> {
         let queues = self.queues()?;
-        let first = match &self.watch {
-            WatchState::Key(database, watch) => (*database, &watch.key),
-            WatchState::Nothing | WatchState::Failed | WatchState::Incomplete => (self.database, &keys[0]),
-        };
-        if keys.iter().any(|key| (self.database, key) != first) {
-            return Err(refusal("only one key can be watched"));
-        }
-        match self.watch {
-            WatchState::Nothing => {
-                let (version, _) = transaction::observe(&queues, &keys[0], deadline).await?;
-                self.watch = WatchState::Key(self.database, Watch { key: keys[0].clone(), version });
+        let mut watches = match std::mem::take(&mut self.watch) {
+            WatchState::Nothing => Vec::new(),
+            WatchState::Keys(database, watches) if database == self.database => watches,
+            WatchState::Keys(..) => return Err(watched_elsewhere()),
+            WatchState::Failed | WatchState::Incomplete => {
+                self.watch = WatchState::Incomplete;
+                return Ok(OK);
             }
-            WatchState::Failed => self.watch = WatchState::Incomplete,
-            WatchState::Key(..) | WatchState::Incomplete => {}
+        };
+        let mut new_keys = BTreeSet::new();
+        for key in keys.iter().filter(|key| watches.iter().all(|watch| watch.key != *key)) {
+            if new_keys.insert(key) && watches.len() + new_keys.len() > KEYS_MAX {
+                return Err(refusal(format!("at most {KEYS_MAX} keys can be watched")));
+            }
         }
+        watches.extend(try_join_all(new_keys.into_iter().map(|key| Watch::begin(&queues, key, deadline))).await?);
+        self.watch = WatchState::Keys(self.database, watches);
         Ok(OK)
     }
 
@@ -405,6 +429,18 @@ impl Session {
 
 fn aborted() -> Reply {
     error("EXECABORT Transaction discarded because of previous errors.")
+}
+
+fn watched_elsewhere() -> Reply {
+    refusal("a watched key is in another database; nothing was changed")
+}
+
+fn not_atomic(reason: &str, is_separable: bool) -> Reply {
+    let advice = match is_separable {
+        true => ". If atomicity for each key is enough, give this database the option independent-keys",
+        false => "",
+    };
+    refusal(format!("the command can't be atomic across keys, because {reason}; nothing was changed{advice}"))
 }
 
 fn no_database(number: i64) -> Reply {

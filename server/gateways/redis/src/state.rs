@@ -24,6 +24,14 @@ pub(crate) struct State {
     pub(crate) is_expiry_observed: bool,
 }
 
+/// The keys that a command, transaction or script has declared.
+#[derive(Clone, Debug)]
+pub(crate) struct States {
+    /// In ascending order of keys.
+    pub(crate) by_key: Vec<(Bytes, State)>,
+    pub(crate) now_ms: i64,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) value: Value,
@@ -122,6 +130,13 @@ impl State {
         let result = edit(Rc::make_mut(&mut hash));
         self.change((!hash.is_empty()).then(|| Entry { value: Value::Hash(hash), expiry }));
         Ok(result)
+    }
+}
+
+impl States {
+    pub(crate) fn of(&mut self, key: &Bytes) -> &mut State {
+        let index = self.by_key.binary_search_by(|(other, _)| other.cmp(key)).expect("the key was declared");
+        &mut self.by_key[index].1
     }
 }
 

@@ -1,6 +1,7 @@
-//! Runs commands and transactions on the queues of their keys. Each key's part is atomic, but several keys together are not.
+//! Runs commands and transactions on the queues of their keys. Each key's part is atomic, but several keys together are
+//! not: that is what [`atomic`](crate::atomic) is for.
 
-use std::{rc::Rc, slice};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
@@ -14,7 +15,7 @@ use crate::{
     reply::{OK, Reply, TOO_LARGE, error, in_doubt, refusal, try_again},
     rounds::{ROUNDS_MAX, TINY_BYTES_MAX, TINY_WRITES_MAX},
     script::Call,
-    state::{Entry, State},
+    state::{Entry, State, States},
     work::{Budget, Done, Guard, Step, Version, Work},
 };
 
@@ -42,6 +43,7 @@ struct Part<'a> {
 pub(crate) struct Watch {
     pub(crate) key: Bytes,
     pub(crate) version: Version,
+    _memory: Share,
 }
 
 impl Plan {
@@ -55,19 +57,37 @@ impl Plan {
         Ok(Self::Command(command, arguments.to_vec()))
     }
 
-    /// Returns the plan's key, if it has exactly one part.
+    /// Returns the plan's key, if it is separable and has exactly one part.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
         let mut parts = self.parts();
-        parts.next().filter(|_| parts.next().is_none()).map(|part| &part[0])
+        parts.next().filter(|_| parts.next().is_none() && self.is_separable()).map(|part| &part[0])
     }
 
     pub(crate) fn has_keys(&self) -> bool {
         self.parts().next().is_some()
     }
 
-    /// Whether Redis users rely on this command being atomic across keys.
-    pub(crate) fn needs_atomicity(&self) -> bool {
-        self.keys() == Keys::Pairs && has_several_keys(slice::from_ref(self))
+    /// Whether it can run key by key.
+    pub(crate) fn is_separable(&self) -> bool {
+        match self {
+            Self::Command(command, _) => command.is_separable(),
+            Self::Script(call) => call.declared.len() <= 1,
+        }
+    }
+
+    /// Its keys, each with whether it is [replaced without a look](Command::overwrites).
+    pub(crate) fn overwrites(&self, now_ms: i64) -> impl Iterator<Item = (&Bytes, bool)> {
+        self.parts().map(move |part| {
+            (&part[0], matches!(self, Self::Command(command, _) if command.overwrites(&part[1..], || now_ms)))
+        })
+    }
+
+    /// Runs it on all its keys at once.
+    pub(crate) fn apply(&self, states: &mut States) -> Reply {
+        match self {
+            Self::Command(command, arguments) => command.apply(states, arguments).unwrap_or_else(|error| error),
+            Self::Script(call) => call.run(states),
+        }
     }
 
     /// See [`Command::only_reads_value`].
@@ -114,11 +134,10 @@ impl Plan {
 
     /// The arguments for each key, beginning with that key.
     fn parts(&self) -> impl Iterator<Item = &[Bytes]> {
-        let (of_command, of_script) = match self {
-            Self::Command(command, arguments) => (Some(command.parts(arguments)), None),
-            Self::Script(call) => (None, call.key().map(slice::from_ref)),
-        };
-        of_command.into_iter().flatten().chain(of_script)
+        match self {
+            Self::Command(command, arguments) => command.parts(arguments),
+            Self::Script(call) => call.declared.chunks(1),
+        }
     }
 
     fn step(&self, arguments: &[Bytes]) -> Step {
@@ -138,28 +157,24 @@ impl Plan {
     }
 }
 
-pub(crate) fn has_several_keys(plans: &[Plan]) -> bool {
-    let mut keys = keys_of(plans);
-    keys.next().is_some_and(|first| keys.any(|key| key != first))
+impl Watch {
+    pub(crate) async fn begin(queues: &Rc<Queues>, key: &Bytes, deadline: Deadline) -> Result<Self, Reply> {
+        let (version, _) = observe(queues, key, deadline).await?;
+        let mut memory = Share::of(&queues.metrics.buffered_bytes);
+        memory.grow(size_of::<Self>() + key.len())?;
+        // The original may keep its whole request in memory.
+        Ok(Self { key: Bytes::copy_from_slice(key), version, _memory: memory })
+    }
 }
 
-pub(crate) fn not_atomic(what: &str) -> Reply {
-    refusal(format!(
-        "{what} can't be atomic across keys; nothing was changed. If atomicity for each key is enough, give this database \
-         the option independent-keys"
-    ))
-}
-
-/// Returns the reply of each plan, or `None` if the watched key has changed.
+/// Returns the reply of each plan, or `None` if the watched key has changed. The plans must be
+/// [separable](Plan::is_separable), and use no other key than a watched one.
 pub(crate) async fn run(
     queues: &Rc<Queues>,
     plans: &[Plan],
     watch: Option<Watch>,
     deadline: Deadline,
 ) -> Result<Option<Vec<Reply>>, Reply> {
-    if watch.as_ref().is_some_and(|watch| keys_of(plans).any(|key| *key != watch.key)) {
-        return Err(refusal("after WATCH, a transaction may use only the watched key; nothing was changed"));
-    }
     let (mut parts, mut replies, mut budget) = (Vec::new(), Vec::new(), Budget::new());
     for plan in plans {
         if !plan.has_keys() {
@@ -220,7 +235,7 @@ pub(crate) async fn observe(
     done.map_err(|failure| failure.reply)?.observed.ok_or_else(|| try_again("the key was not read"))
 }
 
-/// Copies the key, and then deletes it unless it has changed.
+/// `RENAME` for independent keys: copies the key, and then deletes it unless it has changed.
 pub(crate) async fn rename(queues: &Rc<Queues>, from: &Bytes, to: &Bytes, deadline: Deadline) -> Result<Reply, Reply> {
     let (version, entry) = observe(queues, from, deadline).await?;
     let entry = entry.ok_or_else(|| error("ERR no such key"))?;
@@ -267,6 +282,6 @@ fn reply_of(keys: Keys, done: Result<Done, Reply>) -> Reply {
     done.map_or_else(|error| error, |done| keys.combine(done.replies.unwrap_or_default()))
 }
 
-fn keys_of(plans: &[Plan]) -> impl Iterator<Item = &Bytes> {
+pub(crate) fn keys_of(plans: &[Plan]) -> impl Iterator<Item = &Bytes> {
     plans.iter().flat_map(Plan::parts).map(|part| &part[0])
 }

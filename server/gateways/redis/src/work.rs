@@ -103,19 +103,24 @@ impl Work {
 
     /// Whether it replaces the key without looking at it, as a plain `SET` does.
     pub(crate) fn overwrites(&self, now_ms: impl FnOnce() -> i64) -> bool {
-        let (Guard::None, Some(step @ (Step::Command(..) | Step::Store(_)))) = (&self.guard, self.steps.first()) else {
-            return false;
-        };
-        if matches!(step, Step::Command(command, _) if command.only_reads_value()) {
-            return false;
+        match (&self.guard, self.steps.first()) {
+            (Guard::None, Some(Step::Command(command, arguments))) => command.overwrites(arguments, now_ms),
+            (Guard::None, Some(Step::Store(_))) => true,
+            _ => false,
         }
-        let mut probe = State::new(None, now_ms());
-        step.apply(&mut probe);
-        probe.changes > 0 && !probe.is_observed
     }
 }
 
 impl Version {
+    /// The condition for a write that depends on this version, once commands have turned it into `state`.
+    pub(crate) fn condition(self, state: &State) -> Context {
+        match self {
+            Self { written_ms: None, .. } => Context::ABSENT,
+            Self { context, expires, .. } if state.is_expiry_observed && expires != 0 => context.untouched(expires),
+            Self { context, .. } => context,
+        }
+    }
+
     /// A clock that is far in the future says nothing about the time of the write, and must not protect the key forever.
     fn precedes(&self, time_ms: u64, now_ms: i64) -> bool {
         let is_far_ahead = |written_ms| written_ms > now_ms as u64 + 2 * hlc::AHEAD_MS_MAX;
@@ -141,8 +146,8 @@ impl Budget {
 impl Step {
     pub(crate) fn apply(&self, state: &mut State) -> Reply {
         match self {
-            Self::Command(command, arguments) => (command.handler)(state, arguments).unwrap_or_else(|error| error),
-            Self::Script(call) => call.run(state),
+            Self::Command(command, arguments) => command.apply_part(state, arguments),
+            Self::Script(call) => call.run_on_key(state),
             Self::Store(entry) => {
                 state.replace(Some(entry.clone()));
                 OK

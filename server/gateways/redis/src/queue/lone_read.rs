@@ -6,7 +6,6 @@
 
 use std::{
     cell::Cell,
-    collections::hash_map,
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -17,7 +16,7 @@ use tokio::{
     task::{spawn_local, yield_now},
 };
 
-use super::{Queues, Waiting};
+use super::Queues;
 use crate::{
     deadline::Deadline,
     reply::Reply,
@@ -36,7 +35,7 @@ pub(super) struct Gathering {
 
 impl Queues {
     /// Runs work that changes nothing. Returns `None` if it must be submitted instead: because it would have to wait, or
-    /// because `interruption` has come first. The future must not be dropped, or the key stays busy.
+    /// because `interruption` has come first.
     pub(crate) async fn read_alone(
         self: &Rc<Self>,
         key: &Bytes,
@@ -45,21 +44,12 @@ impl Queues {
         interruption: impl Future<Output = ()>,
     ) -> Option<Result<Done, Reply>> {
         let _room = self.rounds.try_enter().filter(|_| !deadline.is_late())?;
-        let waiting = match self.waiting.borrow_mut().entry(key.clone()) {
-            hash_map::Entry::Occupied(_) => return None,
-            hash_map::Entry::Vacant(place) => Rc::clone(place.insert(Waiting::default())),
-        };
-        let result = select! {
+        let _hold = self.try_hold(key)?;
+        select! {
             biased;
             result = self.read_and_apply(key, work, deadline) => Some(result),
             () = interruption => None,
-        };
-        if waiting.borrow().is_empty() {
-            self.waiting.borrow_mut().remove(key);
-        } else {
-            spawn_local(Rc::clone(self).work_on(key.clone(), waiting));
         }
-        result
     }
 
     async fn read_and_apply(self: &Rc<Self>, key: &Bytes, work: &Work, deadline: Deadline) -> Result<Done, Reply> {

@@ -12,7 +12,7 @@ use crate::{reply::Reply, state::State};
 fn run(scripts: &Rc<Scripts>, text: &str) -> (Reply, bool) {
     let mut state = State::default();
     let call = scripts.load(text.as_bytes()).and_then(|it| scripts.call(it.as_bytes(), &["1", "k"].map(Bytes::from)));
-    (call.map_or_else(|error| error, |call| call.run(&mut state)), state.entry().is_some())
+    (call.map_or_else(|error| error, |call| call.run_on_key(&mut state)), state.entry().is_some())
 }
 
 #[test]

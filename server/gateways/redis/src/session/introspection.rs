@@ -150,6 +150,7 @@ fn describe((name, arity, keys): &(&str, i8, Keys)) -> Reply {
     let positions = match keys {
         Keys::None => [0, 0, 0],
         Keys::First => [1, 1, 1],
+        Keys::FirstTwo => [1, 2, 1],
         Keys::Counted | Keys::Listed => [1, -1, 1],
         Keys::Pairs => [1, -1, 2],
     };
