@@ -48,7 +48,8 @@ export interface IncrementActionOptions {
 }
 
 /** The condition of a transaction's `check`: that the key is as a read found it, or that it has no value. */
-export type CheckCondition = { readonly context: Context; readonly absent?: never } | { readonly absent: true; readonly context?: never };
+export type CheckCondition =
+  { readonly context: Context; readonly absent?: never } | { readonly absent: true; readonly context?: never };
 
 /** Options for `commit`. */
 export interface CommitOptions extends WaitOptions {
@@ -102,7 +103,10 @@ export class Transaction {
     names.INCREMENT_ACTION.check(options);
     this.#actions.push({
       ...this.#action(Verb.Increment, bucket, key, undefined),
-      increment: { by: integer('by', by), bounds: [bound('minimum', options?.minimum), bound('maximum', options?.maximum)] },
+      increment: {
+        by: integer('by', by),
+        bounds: [bound('minimum', options?.minimum), bound('maximum', options?.maximum)],
+      },
       ttlMs: milliseconds('ttlMs', options?.ttlMs) || bucket.defaults.ttlMs,
     });
     return this;
@@ -112,7 +116,10 @@ export class Transaction {
   check<T>(bucket: Keyspace<T>, key: Key, condition: CheckCondition): this {
     names.CHECK_ACTION.check(condition);
     flag('absent', condition?.absent);
-    this.#actions.push({ ...this.#action(Verb.Check, bucket, key, condition?.context), ifAbsent: condition?.absent === true });
+    this.#actions.push({
+      ...this.#action(Verb.Check, bucket, key, condition?.context),
+      ifAbsent: condition?.absent === true,
+    });
     return this;
   }
 
@@ -126,7 +133,14 @@ export class Transaction {
    */
   async commit(options?: CommitOptions): Promise<void> {
     try {
-      await ask(this.#client, Opcode.Commit, names.COMMIT_OPTIONS, options, () => {}, () => [this.#actions, this.#idempotencyKey]);
+      await ask(
+        this.#client,
+        Opcode.Commit,
+        names.COMMIT_OPTIONS,
+        options,
+        () => {},
+        () => [this.#actions, this.#idempotencyKey],
+      );
     } catch (error) {
       throw error instanceof ConditionError ? this.#withKey(error) : error;
     }
@@ -144,12 +158,28 @@ export class Transaction {
       throw new TypeError('bucket: it belongs to another client than the transaction');
     }
     const condition = contextBytes(context && Context.condition(context));
-    return { verb, bucket: bucket.defaults, key: kept(textOf('key', key)), context: condition, ifAbsent: false, ttlMs: 0 };
+    return {
+      verb,
+      bucket: bucket.defaults,
+      key: kept(textOf('key', key)),
+      context: condition,
+      ifAbsent: false,
+      ttlMs: 0,
+    };
   }
 
   #withKey(error: ConditionError): ConditionError {
-    const { bucket, key } = this.#actions[error.index]!;
+    const action = this.#actions[error.index];
+    if (action === undefined) {
+      return error;
+    }
+    const { bucket, key } = action;
     const group = bucket.group && Buffer.from(bucket.group);
-    return new ConditionError(error.message, { ...error, bucket: bucket.name.toString(), group, key: typeof key === 'string' ? key : Buffer.from(key) });
+    return new ConditionError(error.message, {
+      ...error,
+      bucket: bucket.name.toString(),
+      group,
+      key: typeof key === 'string' ? key : Buffer.from(key),
+    });
   }
 }

@@ -223,7 +223,7 @@ it('a wrong type rejects with a TypeError that names what was expected', async (
 
 it('every class is exported under the name it shows', () => {
   const classes = Object.entries(quorate).filter(([name]) => name.endsWith('Error'));
-  assert.equal(classes.length, 17);
+  assert.equal(classes.length, 18);
   for (const [name, type] of classes) {
     const error = new (type as typeof QuorateError)('text', { code: 'code' });
     assert.ok(error instanceof QuorateError);

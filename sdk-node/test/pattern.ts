@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 
-import { Absent, Context, Found, Lock, QuorateError, Stored, Updated } from 'quorate';
+import { Absent, ConditionError, Context, Found, Lock, QuorateError, Stored, Updated } from 'quorate';
 import type { Change, Content, Explanation, Pings, Receipt, Ring, Scanned, Stats } from 'quorate';
 
 export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
@@ -108,7 +108,8 @@ export function shown(result: unknown): Fields {
     const { code, retryable, maybeApplied, attempts, node, need, got } = result;
     const kind = result.constructor.name.replace(/Error$/, '');
     const batch: Fields = result.results === undefined ? {} : { results: result.results.map(shown) };
-    return { ...batch, is: 'error', kind, code, retryable, maybe_applied: maybeApplied, attempts, node: node ?? null, need: need ?? null, got: got ?? null };
+    const index = result instanceof ConditionError ? result.index : null;
+    return { ...batch, is: 'error', kind, index, code, retryable, maybe_applied: maybeApplied, attempts, node: node ?? null, need: need ?? null, got: got ?? null };
   }
   if (result instanceof Found) {
     return found(result);

@@ -33,6 +33,7 @@ const CALLS: Record<string, string[]> = {
   delete: ['key', 'context'],
   update: ['key', 'add', 'action', 'ttl_ms'],
   increment: ['key', 'by', 'minimum', 'maximum', 'ttl_ms', 'idempotency_key'],
+  transaction: ['actions', 'idempotency_key'],
   compare_and_set: ['key', 'expected', 'value'],
   lock: ['key', 'ttl_ms', 'wait_ms', 'holder', 'auto_renew'],
   wait_lost: ['lock'],
@@ -302,6 +303,7 @@ export class Scenario {
         const { by, minimum, maximum } = step as Record<string, number | undefined>;
         return bucket.increment(pattern.data(step.key), by, { ...options, minimum, maximum });
       },
+      transaction: () => this.#commit(client, step, options),
       compare_and_set: () => bucket.compareAndSet(pattern.data(step.key), pattern.data(step.expected), pattern.data(step.value), options),
       lock: () => {
         const { ttl_ms: ttlMs, wait_ms: waitMs, holder, auto_renew: autoRenew } = step;
@@ -411,6 +413,28 @@ export class Scenario {
     for await (const key of scan) keys.push(key);
     this.#saveCursor(step, keys.at(-1)?.cursor);
     return pattern.scan(keys);
+  }
+
+  async #commit(client: Client, step: Step, { idempotencyKey, ...options }: Record<string, unknown>): Promise<Fields> {
+    const transaction = client.transaction({ idempotencyKey: idempotencyKey as string | undefined });
+    for (const action of step.actions as Step[]) {
+      check(action, ['call', 'key', 'value', 'by', 'minimum', 'maximum', 'context', 'if_absent', 'absent', 'ttl_ms']);
+      const whole = client.bucket(String(action.bucket ?? this.bucket));
+      const bucket = action.group === undefined ? whole : whole.group(pattern.data(action.group));
+      const { minimum, maximum, absent, if_absent: ifAbsent, ttl_ms: ttlMs } = action;
+      const context = action.context === undefined ? undefined : this.#saved(String(action.context));
+      const [key, given] = [pattern.data(action.key), { minimum, maximum, absent, ifAbsent, ttlMs, context } as never];
+      const methods: Record<string, () => unknown> = {
+        put: () => transaction.put(bucket, key, pattern.data(action.value), given),
+        delete: () => transaction.delete(bucket, key, given),
+        increment: () => transaction.increment(bucket, key, Number(action.by), given),
+        check: () => transaction.check(bucket, key, given),
+      };
+      const method = methods[String(action.call)];
+      if (method === undefined) throw new Slip(`a transaction has no method ${action.call}`);
+      method();
+    }
+    return transaction.commit(options).then(done);
   }
 
   async #query(index: Index, step: Step, options: Record<string, unknown>): Promise<unknown> {

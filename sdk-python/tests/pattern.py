@@ -169,9 +169,10 @@ def shown(result: Any) -> dict[str, Any]:
             return {"is": "ping", "answers": [isinstance(answer, float) for answer in answers]}
         case quorate.QuorateError():
             fields = ("code", "retryable", "maybe_applied", "attempts", "node", "need", "got")
+            index = result.index if isinstance(result, quorate.ConditionError) else None
             kind = type(result).__name__.removesuffix("Error")
             batch = {"results": [shown(item) for item in result.results]} if result.results else {}
-            return {"is": "error", "kind": kind, **{field: getattr(result, field) for field in fields}, **batch}
+            return {"is": "error", "kind": kind, "index": index, **{field: getattr(result, field) for field in fields}, **batch}
         case quorate.Found():
             siblings = sorted(result.siblings, key=lambda sibling: sibling.value)
             assert sorted(cast("quorate.Found", result).values) == [sibling.value for sibling in siblings]

@@ -28,6 +28,7 @@ STEP_FIELDS = {"do", "client", "bucket", "group", "session", "max_staleness_ms",
 CALL_FIELDS = {"level", "r", "w", "n", "timeout_ms"}
 READ, WRITE = ("level", "r", "n", "timeout"), ("level", "w", "n", "timeout")
 SCAN = ("values", "prefix", "after", "limit")
+ACTION_OPTIONS = ("by", "minimum", "maximum", "context", "if_absent", "absent", "ttl")
 LIST = (*SCAN, "start", "end", "reverse")
 CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "get": ({"key", "single", "renew_ms"}, (*READ, "renew")),
@@ -66,6 +67,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "delete": ({"key", "context"}, (*WRITE, "context")),
     "update": ({"key", "add", "action", "ttl_ms"}, ("level", "r", "w", "n", "timeout", "ttl")),
     "increment": ({"key", "by", "minimum", "maximum", "ttl_ms", "idempotency_key"}, ("by", "minimum", "maximum", "ttl", "idempotency_key")),
+    "transaction": ({"actions", "idempotency_key"}, ()),
     "compare_and_set": ({"key", "expected", "value"}, ()),
     "lock": ({"key", "ttl_ms", "wait_ms", "holder", "auto_renew"}, ("ttl", "wait", "holder", "auto_renew")),
     "wait_lost": ({"lock"}, ()),
@@ -192,6 +194,8 @@ class Scenario:
                 raise Slip(f"no lock was saved as {step['lock']}")
             is_lost = await self._called(getattr(self._locks[step["lock"]], name))
             return pattern.Done("renewed" if name == "renew" else "lost" if is_lost else "released")
+        if name == "transaction":
+            return await self._commit(client, step)
         if name == "changes":
             return await self._changes(step)
         about = client if name in ("scan_all", "watch_all", "stats", "ping") else self._bucket_of(step, client)
@@ -229,6 +233,17 @@ class Scenario:
         if name not in ("scan", "scan_all"):
             return await self._called(method, *arguments, **given)
         return pattern.Scan(await self._collected(method, **given))
+
+    async def _commit(self, client: Any, step: dict[str, Any]) -> pattern.Done:
+        transaction = client.transaction(idempotency_key=step.get("idempotency_key"))
+        for action in step["actions"]:
+            self._check(action, {"call", "key", "value", "ttl_ms", *ACTION_OPTIONS} - {"ttl"})
+            arguments = [pattern.data(action[field]) for field in ("key", "value") if field in action]
+            options = {option: self._option(option, action) for option in ACTION_OPTIONS}
+            given = {option: value for option, value in options.items() if value is not None}
+            getattr(transaction, action["call"])(self._bucket_of(action, client), *arguments, **given)
+        await self._called(transaction.commit, consistency=step.get("level"), timeout=self._option("timeout", step))
+        return pattern.Done("done")
 
     async def _query(self, index: Any, step: dict[str, Any], options: dict[str, Any]) -> Any:
         if not hasattr(index, step["call"]):

@@ -13,6 +13,7 @@ mod parity;
 mod scenarios;
 mod testing_page;
 mod testkit;
+mod transactions;
 mod vectors;
 mod support {
     pub(crate) mod conformance;

@@ -100,7 +100,7 @@ class AsyncTransaction(AsyncHandle):
         After an error that is `maybe_applied`, the transaction takes effect wholly or not at all. Other errors have no
         effect. Calling this again repeats the transaction, which is harmless only with an idempotency key.
 
-        With `consistency="each_quorum"` it waits for every region, so that it stays whole if the primary region is lost.
+        With `consistency="each_quorum"` it waits for every region, so that it stays whole if the primary one is lost.
         It is not ordered among the client's concurrent calls on its keys.
         """
         try:

@@ -10,6 +10,7 @@ pub(crate) mod results;
 mod calls;
 mod data;
 mod indexes;
+mod transactions;
 
 use std::{
     collections::HashMap,

@@ -13,6 +13,7 @@ pub const RUNNABLE: &[&str] = &[
     "docs/guides/data-types.md",
     "docs/guides/testing.md",
     "docs/guides/indexes.md",
+    "docs/guides/transactions.md",
     "docs/guides/from-dynamodb.md",
 ];
 

@@ -118,6 +118,7 @@ impl Scenario<'_> {
             "get" | "lookup" | "exists" | "explain" => self.read(name, step, &client, &bucket).await,
             "put" | "delete" | "update" => self.write(name, step, &client, &bucket).await,
             "increment" | "compare_and_set" => self.change(name, step, &client, &bucket).await,
+            "transaction" => self.transaction(step, &client).await,
             "lock" => self.lock(step, &bucket).await,
             "renew" | "release" | "wait_lost" => self.change_lock(name, step).await,
             "get_many" | "put_many" | "delete_many" => self.many(name, step, &client, &bucket).await,

@@ -14,6 +14,7 @@ pub(crate) fn kind(error: &Error) -> &'static str {
         Error::QuorumTimeout(_) => "QuorumTimeout",
         Error::Overloaded(_) => "Overloaded",
         Error::TooManySiblings(_) => "TooManySiblings",
+        Error::Conflict(_) if error.failed_action().is_some() => "Condition",
         Error::Conflict(_) => "Conflict",
         Error::Siblings(_) => "Siblings",
         Error::TooLarge(_) => "TooLarge",
@@ -41,6 +42,7 @@ pub(crate) fn error(error: &Error) -> Value {
         "node": error.node(),
         "need": need,
         "got": got,
+        "index": error.failed_action(),
     })
 }
 

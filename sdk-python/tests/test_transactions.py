@@ -1,0 +1,94 @@
+"""What is particular to Python in transactions: codecs, errors and arguments. The rest is a scenario."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate import ConditionError, InvalidRequestError, codecs
+from quorate.testing import LocalCluster
+
+
+def test_concurrent_buyers_get_exactly_the_stock(run: Callable[..., Any], key: str) -> None:
+    async def main(db: quorate.AsyncClient) -> None:
+        orders = db.bucket("strong", codec=codecs.json).group(f"{key} orders")
+        stock = db.bucket("strong").group(f"{key} stock")
+        await stock.put_many({"tea": "10", "pot": "100"})
+
+        async def buy(order_id: str) -> object:
+            cart = {"pot": 1, "tea": 2}
+            txn = db.transaction(idempotency_key=order_id).put(orders, order_id, cart, if_absent=True)
+            for item, count in cart.items():
+                txn.increment(stock, item, -count, minimum=0)
+            try:
+                await txn.commit()
+            except ConditionError as error:
+                return error.key
+            return "bought"
+
+        for _ in range(2):
+            outcomes = await asyncio.gather(*(buy(f"{key}/{buyer}") for buyer in range(12)))
+            assert (outcomes.count("bought"), outcomes.count("tea")) == (5, 7)
+            assert (await stock.get_value("tea"), await stock.get_value("pot")) == (b"0", b"95")
+            assert await orders.count() == 5
+
+    run(main)
+
+
+def test_a_value_is_encoded_when_it_is_added_and_gets_the_ttl_of_its_bucket(db: quorate.Client, key: str) -> None:
+    lists, value = db.bucket("strong", codec=codecs.json, ttl=600), [1]
+    transaction = db.transaction().put(lists, key, value).put(lists, f"{key} null", None)
+    value.append(2)
+    transaction.commit()
+    found = lists.get(key)
+    assert found is not None and found.value == [1] and found.expires_at is not None
+    assert lists.get_value(f"{key} null", "missing") is None
+
+
+def test_committing_again_repeats_a_transaction_unless_it_has_an_idempotency_key(db: quorate.Client, key: str) -> None:
+    strong = db.bucket("strong")
+    for transaction in (db.transaction(), db.transaction(idempotency_key=key)):
+        assert transaction.increment(strong, key) is transaction
+        transaction.commit()
+        transaction.commit()
+    assert strong.get_value(key) == b"3"
+
+
+def test_a_false_condition_names_its_action(db: quorate.Client, key: str) -> None:
+    group = db.bucket("strong").group(key)
+    group.put("taken", "v")
+    for passed in ("taken", b"taken"):
+        with pytest.raises(quorate.ConflictError, match=r'key "taken" in group .* of bucket strong') as caught:
+            db.transaction().delete(group, "other").check(group, passed, absent=True).commit()
+        error = pickle.loads(pickle.dumps(caught.value))
+        assert isinstance(error, ConditionError)
+        assert (error.index, error.bucket, error.group, error.key) == (1, "strong", key.encode(), passed)
+
+
+def test_bad_input_is_refused_before_anything_is_sent(db: quorate.Client, cluster: LocalCluster, key: str) -> None:
+    strong = db.bucket("strong")
+    transaction: Any = db.transaction()
+    mistakes: dict[str, Callable[[], object]] = {
+        "bucket": lambda: transaction.delete("strong", key),
+        "key": lambda: transaction.delete(strong, 7),
+        "value": lambda: transaction.put(strong, key, {}),
+        "by": lambda: transaction.increment(strong, key, 1.5),
+        "context": lambda: transaction.check(strong, key, context=b"bytes"),
+    }
+    for name, mistake in mistakes.items():
+        with pytest.raises(TypeError, match=f"^{name}: expected"):
+            mistake()
+    with pytest.raises(InvalidRequestError, match="at least one action"):
+        transaction.commit()
+    with pytest.raises(InvalidRequestError, match="quorum or each_quorum"):
+        transaction.put(strong, key, "v").commit(consistency="one")
+    with pytest.raises(InvalidRequestError, match="a check needs a condition"):
+        db.transaction().check(strong, key).commit()
+    with quorate.connect(cluster.endpoints, lazy=True) as other, pytest.raises(InvalidRequestError, match="another"):
+        other.transaction().put(strong, key, "v").commit()
+    assert not strong.exists(key)
