@@ -63,7 +63,7 @@ pub fn read_value(path: &Path) -> Result<Bytes, CommandError> {
     } else {
         fs::File::open(path).and_then(|file| file.take(VALUE_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
     };
-    read.map_err(|error| CommandError::file("read the value from", path, &error))?;
+    read.map_err(|error| CommandError::file("read", path, &error))?;
     if bytes.len() as u64 > VALUE_FILE_BYTES_MAX {
         return Err(CommandError::new(
             Exit::Refused,

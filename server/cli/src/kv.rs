@@ -23,6 +23,7 @@ mod state;
 mod sweep;
 mod target;
 mod touch;
+mod transaction;
 mod types;
 mod unreplicated;
 mod verify;
@@ -44,6 +45,7 @@ pub enum Kv {
     Delete(put::Delete),
     Touch(touch::Touch),
     Expire(touch::Expire),
+    Transaction(transaction::Transaction),
     #[command(subcommand)]
     Counter(types::Counter),
     #[command(subcommand)]
@@ -77,6 +79,7 @@ impl Kv {
             Self::Delete(command) => command.run(),
             Self::Touch(command) => command.run(),
             Self::Expire(command) => command.run(),
+            Self::Transaction(command) => command.run(),
             Self::Counter(command) => command.run(),
             Self::Set(command) => command.run(),
             Self::Map(command) => command.run(),

@@ -17,6 +17,7 @@ pub mod disk_use;
 pub mod drain;
 pub mod encoding;
 mod error;
+pub mod fields;
 pub mod format;
 pub mod hot_keys;
 pub mod indexes;
@@ -31,6 +32,7 @@ pub mod ring;
 pub mod settings;
 pub mod slow_requests;
 pub mod status;
+pub mod transaction;
 pub mod upgrade;
 pub mod users;
 

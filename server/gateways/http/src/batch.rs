@@ -7,7 +7,6 @@ use axum::{
     body::Body,
     http::{Response, request::Parts},
 };
-use bytes::Bytes;
 use dynamo::{
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX},
     layout::Layout,
@@ -18,7 +17,6 @@ use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::{
-    conditions::context_text,
     deadline::Deadline,
     execution::{self, Executed, Execution},
     keys::refuse_conditions,
@@ -30,8 +28,8 @@ use super::{
     streaming::{Chunks, error_line, lines_response, produce},
 };
 use admin::{
-    client::{Context, HTTP_TIMEOUT, ReceiptText, parse_context},
-    format,
+    client::{Context, HTTP_TIMEOUT, ReceiptText},
+    fields,
     kv::{as_json, stored_as_json},
 };
 
@@ -257,18 +255,12 @@ fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Resu
     let wrong = |error: &dyn std::fmt::Display| Problem::invalid(format!("{error}; nothing was done for this line"));
     let line: Line = serde_json::from_slice(line).map_err(|error| wrong(&error))?;
     let bucket = bucket_of(line.bucket.as_deref().unwrap_or(BUCKET_DEFAULT))?;
+    let bytes = |field, text, base64| fields::bytes(field, text, base64).map_err(|error| wrong(&error));
     let key = bytes("key", line.key, line.key_base64)?.ok_or_else(|| wrong(&"key: missing"))?;
     let value = bytes("value", line.value, line.value_base64)?;
-    let context = line.context.as_deref().map(context_text).map(parse_context);
-    let context = context.transpose().map_err(|error| wrong(&error.message))?;
-    let ttl =
-        line.ttl.as_deref().map(format::parse_ttl).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
-    let expires_at = line.expires_at.as_deref().map(format::parse_time).transpose();
-    let ttl_ms = match expires_at.map_err(|error| wrong(&format!("expires_at: {error}")))? {
-        Some(_) if ttl.is_some() => return Err(wrong(&"a put cannot have both ttl and expires_at")),
-        Some(time) => execution::expiry(time),
-        None => execution::ttl_ms(ttl),
-    };
+    let context = fields::context(line.context.as_deref()).map_err(|error| wrong(&error))?;
+    let ttl_ms =
+        fields::ttl_or_expiry(line.ttl.as_deref(), line.expires_at.as_deref()).map_err(|error| wrong(&error))?;
     let is_put = line.op == Kind::Put;
     if value.is_some() != is_put
         || !is_put && (ttl_ms > 0 || line.as_sibling)
@@ -314,18 +306,5 @@ fn value_bytes(executed: &Executed) -> usize {
     match executed {
         Executed::Read(found) => execution::value_bytes(found),
         Executed::Written(_) => 0,
-    }
-}
-
-/// Bytes that are written as text, or as base64 where they are none.
-fn bytes(field: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
-    match (text, base64) {
-        (Some(_), Some(_)) => Err(Problem::invalid(format!("{field} and {field}_base64 are mutually exclusive"))),
-        (Some(text), None) => Ok(Some(text.into())),
-        (None, Some(base64)) => match import::decode_base64(&base64) {
-            Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(Problem::invalid(format!("{field}_base64: {error}; nothing was done for this line"))),
-        },
-        (None, None) => Ok(None),
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dynamo::token;
 
 use super::problem::Problem;
-use admin::client::Context;
+use admin::{client::Context, fields::context_text};
 
 /// Maximum number of entity tags in a conditional write. Each costs one attempt.
 const TAGS_MAX: usize = 16;
@@ -41,14 +41,6 @@ pub(super) fn tags(context: &Context, expiring: usize) -> (HeaderValue, HeaderVa
     let text = tag.slice(1..end);
     let value = |text| HeaderValue::from_maybe_shared(text).unwrap_or(HeaderValue::from_static(""));
     (value(tag), value(text))
-}
-
-/// Extracts the context from an entity tag; a bare context is also accepted.
-pub(super) fn context_text(tag: &str) -> &str {
-    let text = tag.trim().trim_start_matches("W/").trim_matches('"');
-    text.split_once('.')
-        .filter(|(context, count)| !context.is_empty() && count.parse::<u16>().is_ok())
-        .map_or(text, |it| it.0)
 }
 
 /// Evaluates a read's conditional headers against the key's tag. Returns true if the caller's copy is current (304).

@@ -27,7 +27,11 @@ use dynamo::{
 use futures_util::future::{join, join_all};
 
 use super::{deadline::Deadline, parameters::Parameters, problem::Problem, router::Connection};
-use admin::client::{Bucket, Context, Edit, Error, HTTP_TIMEOUT, Kind, Lookup, Stored};
+use admin::{
+    client::{Bucket, Context, Edit, Error, HTTP_TIMEOUT, Kind, Lookup, Stored},
+    fields::ttl_ms,
+    transaction::Actions,
+};
 use server::LocalCall;
 
 /// State shared by the operations of one HTTP request.
@@ -108,6 +112,28 @@ impl Execution<'_> {
         let range = minimum.unwrap_or(i64::MIN)..=maximum.unwrap_or(i64::MAX);
         let add = async move |bucket: Bucket| bucket.increment_within(address.key.clone(), by, range, ttl).await;
         self.with_client(address, Role::Write, self.call(), add).await
+    }
+
+    /// Commits a transaction through a client, which retries it and fails over.
+    pub(super) async fn commit(&self, actions: &Actions, idempotency_key: Option<&[u8]>) -> Result<(), Problem> {
+        let (Connection { gateway, origin, caller, .. }, call) = (self.connection, self.call());
+        // Checked here as well, where the audit log gets the caller's own address.
+        for part in actions.parts() {
+            caller.check(call.token, role_for(&part.as_operation()), part.address.name().bucket)?;
+        }
+        caller.count_request(call.token)?;
+        let session = gateway.session(origin, self.headers).await?;
+        let mut transaction = actions.transaction(&session)?.timeout(time_left(call)?);
+        if let Some(key) = idempotency_key {
+            transaction = transaction.idempotency_key(Bytes::copy_from_slice(key));
+        }
+        if self.parameters.consistency.is_each_quorum() {
+            transaction = transaction.each_quorum();
+        }
+        transaction.commit().await.map_err(|error| match actions.failed(&error) {
+            Some(failed) => Problem::of(&error).with_fields(failed.as_json()),
+            None => Problem::of(&error),
+        })
     }
 
     /// Executes operations concurrently, but those on the same key in order, and returns their results in the same order.
@@ -242,17 +268,6 @@ fn role_for(operation: &Operation) -> Role {
 /// A put that replaces what its context names: nothing if that is empty, and what the coordinator has if there is none.
 pub(super) fn put(value: Bytes, context: Option<&Context>, ttl_ms: u64) -> Result<Action, Problem> {
     Ok(Action::put(value, basis(context)?, ttl_ms))
-}
-
-/// A TTL in the form that operations have.
-pub(super) fn ttl_ms(ttl: Option<Duration>) -> u64 {
-    ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, TTL_IS_CLOCK_FROM - 1))
-}
-
-/// An absolute expiry in that form. Earlier times than it can express are in the past all the same.
-pub(super) fn expiry(time: SystemTime) -> u64 {
-    let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    hlc::clock_of(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)).max(TTL_IS_CLOCK_FROM)
 }
 
 pub(super) fn delete(context: Option<&Context>) -> Result<Action, Problem> {

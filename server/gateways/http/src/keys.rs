@@ -37,6 +37,7 @@ use super::{
 };
 use admin::{
     client::{Context, Lookup, ReceiptText, Stored, UserSession},
+    fields,
     kv::as_json,
 };
 
@@ -171,8 +172,8 @@ pub(super) async fn put(
         (Some(_), Some(_)) => {
             return Err(Problem::invalid("a put cannot have both ttl and expires_at; nothing was done"));
         }
-        (None, Some(time)) => execution::expiry(time),
-        (ttl, None) => execution::ttl_ms(ttl),
+        (None, Some(time)) => fields::expiry(time),
+        (ttl, None) => fields::ttl_ms(ttl),
     };
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Problem::invalid(

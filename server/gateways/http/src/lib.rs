@@ -2,8 +2,8 @@
 //! console.
 //!
 //! The node's worker threads serve the connections, and pass reads, writes and batches directly to their coordinators,
-//! with the caller's identity. Lists, watches, session tokens, operators' requests and failover to other nodes go
-//! through an embedded cluster client. Requests that may take long run on separate threads.
+//! with the caller's identity. Lists, watches, transactions, session tokens, operators' requests and failover to other
+//! nodes go through an embedded cluster client. Requests that may take long run on separate threads.
 
 mod accepting;
 mod arrival;
@@ -32,6 +32,7 @@ mod sessions;
 mod slots;
 mod socket;
 mod streaming;
+mod transactions;
 mod types;
 
 use std::{

@@ -16,9 +16,10 @@ use dynamo::{
 };
 use percent_encoding::percent_decode_str;
 
-use super::{conditions::context_text, problem::Problem};
+use super::problem::Problem;
 use admin::{
     client::{Context, UserSession, parse_context},
+    fields::context_text,
     format,
 };
 

@@ -26,6 +26,8 @@ pub(super) struct Problem {
     /// Overrides the HTTP status that the error code implies.
     status: Option<StatusCode>,
     headers: Vec<(HeaderName, HeaderValue)>,
+    /// A JSON object with further fields of the document.
+    fields: Option<Box<Value>>,
 }
 
 impl Problem {
@@ -38,6 +40,7 @@ impl Problem {
             maybe_applied: false,
             status: None,
             headers: Vec::new(),
+            fields: None,
         }
     }
 
@@ -101,6 +104,11 @@ impl Problem {
     }
 
     #[must_use]
+    pub(super) fn with_fields(self, object: Value) -> Self {
+        Self { fields: Some(Box::new(object)), ..self }
+    }
+
+    #[must_use]
     pub(super) fn with_status(self, status: StatusCode) -> Self {
         Self { status: Some(status), ..self }
     }
@@ -147,7 +155,7 @@ impl Problem {
 
     pub(super) fn as_json(&self) -> Value {
         let status = self.status();
-        json!({
+        let mut document = json!({
             "type": format!("urn:quorate:error:{}", self.code),
             "title": status.canonical_reason().unwrap_or_default(),
             "status": status.as_u16(),
@@ -155,7 +163,11 @@ impl Problem {
             "code": self.code,
             "retryable": self.is_retryable,
             "maybe_applied": self.maybe_applied,
-        })
+        });
+        for (name, value) in self.fields.iter().filter_map(|fields| fields.as_object()).flatten() {
+            document[name] = value.clone();
+        }
+        document
     }
 }
 

@@ -40,6 +40,7 @@ use super::{
     slots::Kind,
     socket::SocketState,
     streaming::relay,
+    transactions,
 };
 use server::{LocalCaller, TraceSpan, WorkerHandle};
 
@@ -59,6 +60,7 @@ const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 const EMPTY_BODY_BYTES_MAX: usize = 16;
 
 const BATCH: &str = "/v1/batch";
+const TRANSACTIONS: &str = "/v1/transactions";
 const METRICS: &str = "/metrics";
 const WHOAMI: &str = "/v1/whoami";
 const DESCRIPTION: &str = "/v1/openapi.json";
@@ -66,7 +68,8 @@ const DESCRIPTION: &str = "/v1/openapi.json";
 /// An HTTP method, a URL path and their handler.
 type Route = (&'static str, &'static str, MethodRouter<Arc<Gateway>>);
 
-/// Everything that is described in `openapi.json`, except what is served on the workers: single keys, batches, metrics and `whoami`.
+/// Everything that is described in `openapi.json`, except what is served on the workers: single keys, batches,
+/// transactions, metrics and `whoami`.
 fn routes() -> Vec<Route> {
     vec![
         ("get", "/v1/buckets/{bucket}/keys", get(listing::list)),
@@ -278,7 +281,8 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
     let only = |allowed| method_not_allowed(method, uri).with_header(header::ALLOW, HeaderValue::from_static(allowed));
     match path {
         BATCH if *method == Method::POST => return batch::serve(connection, head, body).await,
-        BATCH => return Err(only("POST")),
+        TRANSACTIONS if *method == Method::POST => return transactions::commit(connection, head, body).await,
+        BATCH | TRANSACTIONS => return Err(only("POST")),
         METRICS | WHOAMI if !is_read => return Err(only("GET, HEAD")),
         METRICS => {
             let token = connection.authenticate(headers)?;
@@ -489,7 +493,7 @@ mod tests {
     use axum::http::{HeaderMap, HeaderName, HeaderValue};
     use serde_json::Value;
 
-    use super::{BATCH, METRICS, OPENAPI, Resource, WHOAMI, is_from_another_site, is_own_name, routes};
+    use super::{BATCH, METRICS, OPENAPI, Resource, TRANSACTIONS, WHOAMI, is_from_another_site, is_own_name, routes};
 
     #[test]
     fn every_route_is_described_and_no_other() {
@@ -509,7 +513,7 @@ mod tests {
         });
         let others = routes().into_iter().map(|(method, path, _)| (method, path));
         let served = others
-            .chain([("post", BATCH), ("get", METRICS), ("get", WHOAMI)])
+            .chain([("post", BATCH), ("post", TRANSACTIONS), ("get", METRICS), ("get", WHOAMI)])
             .map(|(method, path)| (method.to_owned(), path.to_owned()))
             .chain(keys)
             .collect();

@@ -23,14 +23,17 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{json, value::RawValue};
 
 use super::{
-    execution::{self, Execution, in_time},
+    execution::{Execution, in_time},
     keys::{self, json_response, with_status},
     parameters::{KeyPath, Parameters},
     problem::Problem,
     received::read_body,
     router::Connection,
 };
-use admin::client::{Lookup, UserSession};
+use admin::{
+    client::{Lookup, UserSession},
+    fields,
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -118,7 +121,7 @@ pub(super) async fn update(
     let value = Update { kind, changes }.encode();
     let op_id = header.map_or(OpId::NONE, |key| lane(&connection.caller.user(token.as_bytes()), key, &value));
     // Another node may have had the same request before.
-    let (is_retry, ttl_ms) = (!op_id.is_none(), execution::ttl_ms(parameters.ttl));
+    let (is_retry, ttl_ms) = (!op_id.is_none(), fields::ttl_ms(parameters.ttl));
     let action = Action::Update { changes: value, is_retry, idempotency_key, op_id, seen_clock: 0, ttl_ms };
     let work =
         async |execution: &Execution<'_>| execution.write(execution.operation(path.address.clone(), action)).await;
