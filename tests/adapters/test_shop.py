@@ -30,6 +30,7 @@ SHOPS = ROOT / "examples/shop"
 CLIENTS = 50
 COUPONS_PER_MINUTE = 5
 HISTORY = 100
+STOCK = 250
 SCALE = float(os.environ.get("QUORATE_PROOF", "1"))
 SKUS = [f"{kind}-{number:02}" for kind in ("cup", "tea", "thé") for number in range(4)]
 
@@ -118,6 +119,34 @@ def test_without_a_url_the_shop_starts_a_cluster_and_refuses_bad_requests(start)
         assert shop.status("PUT", f"/users/{'a' * 2000}", {"email": "ann@example.com"}) == 422
 
 
+def test_an_address_has_one_account_and_a_checkout_happens_wholly_and_once(start):
+    with start() as shop:
+        ann, old, new = shop.login("ann"), {"email": "ann@example.com"}, {"email": "ann@example.org"}
+        assert shop.status("PUT", "/account", old, ann) == 404
+        assert [shop.status("PUT", f"/users/{name}", old) for name in ("ann", "bob")] == [201, 409]
+        assert shop.status("PUT", "/users/ann", new) == 409
+        assert [shop.status("PUT", "/account", new, ann) for _ in range(2)] == [204, 204]
+        assert shop.status("PUT", "/users/bob", old) == 201
+        assert shop.status("PUT", "/account", {"email": "Ann@example.com"}, ann) == 409
+
+        assert shop.status("PUT", "/orders/b", token=ann) == 409
+        for sku, count in (("cup", 1), ("tea", 3)):
+            shop.call("POST", "/stock", {"sku": sku, "count": 2})
+            shop.call("POST", "/cart", {"sku": sku, "count": count}, ann)
+        status, body = shop.request("PUT", "/orders/b", token=ann)
+        assert (status, json.loads(body)) == (409, {"detail": "sold out: tea"})
+        assert shop.call("POST", "/stock", {"sku": "tea", "count": 1}) == {"stock": 3}
+        shop.call("PUT", "/orders/b", token=ann)
+        shop.call("POST", "/cart", {"sku": "cup", "count": 1}, ann)
+        shop.call("PUT", "/orders/b", token=ann)
+        assert shop.call("GET", "/cart", token=ann) == {"cup": 1}
+        shop.call("PUT", "/orders/a", token=ann)
+        assert [shop.status("PUT", f"/orders/{order}/payment", token=ann) for order in "bc"] == [204, 404]
+        orders = [(order["id"], order["status"], order["items"]) for order in shop.call("GET", "/orders", token=ann)]
+        assert orders == [("a", "unpaid", {"cup": 1}), ("b", "paid", {"cup": 1, "tea": 3})]
+        assert [shop.call("GET", f"/overdue{query}")["count"] for query in ("", "?seconds=0")] == [0, 1]
+
+
 def test_results_are_exact_while_nodes_are_killed(start):
     with Cluster(3) as cluster:
         url = f"quorate://{cluster.endpoints}?timeout=30s"
@@ -169,6 +198,8 @@ def load(write, entries):
 
 
 def shop_during_kills(cluster, customers, while_down=lambda node: None):
+    for sku in ("kettle", "lid"):
+        customers[0].shop.call("POST", "/stock", {"sku": sku, "count": STOCK})
     stop = threading.Event()
     with ThreadPoolExecutor(CLIENTS) as pool:
         futures = [pool.submit(customer.shop_until, stop) for customer in customers]
@@ -200,7 +231,7 @@ class Customer:
         self.shop, self.number, self.family = shop, number, family
         self.rounds = 0
         self.cart, self.bought = Counter(), Counter()
-        self.views, self.names, self.coupons = [], [], []
+        self.views, self.names, self.coupons, self.orders = [], [], [], []
 
     def shop_until(self, stop):
         while not stop.is_set():
@@ -209,6 +240,7 @@ class Customer:
             self.fill_cart(token, sku)
             self.browse(token, sku)
             self.compete(sku)
+            self.buy()
             self.shop.call("DELETE", "/session", token=token)
             assert self.shop.status("GET", "/session", token=token) == 401
             self.rounds += 1
@@ -238,7 +270,8 @@ class Customer:
         self.shop.call("POST", "/cart", item, self.family)
         self.shop.call("POST", "/sales", item)
         self.bought[sku] += item["count"]
-        status = self.shop.status("PUT", f"/users/name-{self.rounds}", {"email": f"{self.number}@example.com"})
+        profile = {"email": f"{self.number}-{self.rounds}@example.com"}
+        status = self.shop.status("PUT", f"/users/name-{self.rounds}", profile)
         assert status in (201, 409)
         if status == 201:
             self.names.append(self.rounds)
@@ -246,6 +279,15 @@ class Customer:
         status = self.shop.status("POST", "/coupons", token=self.family)
         assert status in (201, 429)
         self.coupons.append((began, minute(), status == 201))
+
+    def buy(self):
+        """Orders two products that all customers want, until they are sold out."""
+        token = self.shop.login(f"buyer-{self.number}-{self.rounds}")
+        for sku in ("kettle", "lid"):
+            self.shop.call("POST", "/cart", {"sku": sku, "count": 1}, token)
+        status = self.shop.status("PUT", "/orders/1", token=token)
+        assert (status, self.shop.call("GET", "/cart", token=token)) in [(204, {}), (409, {"kettle": 1, "lid": 1})]
+        self.orders.append(status == 204)
 
 
 def minute():
@@ -267,6 +309,11 @@ def check_totals(shop, family, customers, earlier_sales):
 
     names = sorted(name for customer in customers for name in customer.names)
     assert names == list(range(max(customer.rounds for customer in customers)))
+
+    orders = [is_placed for customer in customers for is_placed in customer.orders]
+    assert sum(orders) == min(STOCK, len(orders)) == shop.call("GET", "/overdue?seconds=0")["count"]
+    for sku in ("kettle", "lid"):
+        assert shop.call("POST", "/stock", {"sku": sku, "count": 1}) == {"stock": STOCK - sum(orders) + 1}
 
     # A request that was in flight when a minute ended may have counted in either minute.
     coupons = [coupon for customer in customers for coupon in customer.coupons]

@@ -1,25 +1,23 @@
-"""The storage layer of a small shop, on Quorate."""
+"""Sessions, the catalogue, best sellers, rate limits and browsing history."""
 
 import secrets
 import threading
 import time
-from contextlib import suppress
 
-from quorate import ConflictError, Context, Feed, codecs, connect
+from quorate import Client, Feed, codecs
 
 SESSION = 1800
 HISTORY = 100
 
 
 class Store:
-    def __init__(self, url: str) -> None:
-        self.db = connect(url, level="quorum")
-        self.sessions = self.db.bucket("sessions", codec=codecs.text)
-        self.strong = self.db.ensure_bucket("strong", conflict_rule="strong", codec=codecs.json)
-        skus = self.db.ensure_bucket("skus", conflict_rule="strong", feed="1h", codec=codecs.json)
+    def __init__(self, db: Client) -> None:
+        self.sessions = db.bucket("sessions", codec=codecs.text)
+        self.rates = db.ensure_bucket("rates", conflict_rule="strong")
+        skus = db.ensure_bucket("skus", conflict_rule="strong", feed="1h", codec=codecs.json)
         self.catalogue = skus.group("all")
-        self.sales = self.db.bucket("sales").ranking("all")
-        self.views = self.db.bucket("views", codec=codecs.text, ttl=30 * 24 * 3600)
+        self.sales = db.bucket("sales").ranking("all")
+        self.views = db.bucket("views", codec=codecs.text, ttl=30 * 24 * 3600)
         self.cache: dict[str, object] = {}
         changes = skus.changes(existing=False)
         changes.start()
@@ -35,20 +33,6 @@ class Store:
 
     def logout(self, token: str) -> None:
         self.sessions.delete(token)
-
-    def register(self, name: str, profile: dict[str, object]) -> bool:
-        with suppress(ConflictError):
-            return bool(self.strong.put(f"name:{name}", profile, context=Context.ABSENT))
-        return False
-
-    def cart_add(self, user: str, sku: str, count: int) -> None:
-        self.db.bucket("carts").map(user).increment(sku, count)
-
-    def cart_remove(self, user: str, sku: str) -> None:
-        self.db.bucket("carts").map(user).remove(sku)
-
-    def cart(self, user: str) -> dict[str, int]:
-        return {sku: int(count) for sku, count in self.db.bucket("carts").map(user).get().items()}
 
     def put_product(self, sku: str, product: dict[str, object]) -> None:
         self.catalogue.put(sku, product)
@@ -67,7 +51,7 @@ class Store:
         return self.sales.rank(sku)
 
     def allow(self, who: str, limit: int) -> bool:
-        return self.strong.increment(f"rate:{who}:{int(time.time() // 60)}", ttl=120) <= limit
+        return self.rates.increment(f"{who}:{int(time.time() // 60)}", ttl=120) <= limit
 
     def viewed(self, user: str, sku: str) -> None:
         self.views.group(user).put(f"{time.time_ns()}:{sku}", sku)

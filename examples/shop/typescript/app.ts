@@ -1,13 +1,23 @@
 // The shop's HTTP routes, which ../README.md describes.
 import { randomUUID } from 'node:crypto';
 import express, { type ErrorRequestHandler, type Express, type Request } from 'express';
-import { InvalidRequestError, QuorateError, TooLargeError } from 'quorate';
+import { ConditionError, InvalidRequestError, QuorateError, TooLargeError } from 'quorate';
+import type { Customers } from './customers.js';
 import { HttpError, integer, text } from './input.js';
 import type { Store } from './store.js';
 
 const COUPONS_PER_MINUTE = 5;
 
-export function createApp(store: Store): Express {
+// What a false condition means, by the bucket of its key.
+const CONFLICTS: Record<string, string> = {
+  users: 'the account exists or has changed',
+  emails: 'the address is taken',
+  carts: 'the cart has changed',
+  stock: 'sold out',
+  orders: 'the order exists',
+};
+
+export function createApp(store: Store, customers: Customers): Express {
   const app = express().use(express.json());
 
   async function authenticate(request: Request): Promise<{ token: string; user: string }> {
@@ -18,10 +28,14 @@ export function createApp(store: Store): Express {
   }
 
   app.put('/users/:name', async ({ params, body }, response) => {
-    if (!(await store.register(params.name, { email: text(body, 'email') }))) {
-      throw new HttpError(409, 'the name is taken');
-    }
+    await customers.register(params.name, text(body, 'email').toLowerCase());
     response.status(201).json(null);
+  });
+  app.put('/account', async (request, response) => {
+    const { user } = await authenticate(request);
+    const email = text(request.body, 'email').toLowerCase();
+    if (!(await customers.changeEmail(user, email))) throw new HttpError(404, 'no such account');
+    response.sendStatus(204);
   });
 
   app.post('/session', async ({ body }, response) => {
@@ -39,17 +53,38 @@ export function createApp(store: Store): Express {
 
   app.post('/cart', async (request, response) => {
     const { user } = await authenticate(request);
-    await store.cartAdd(user, text(request.body, 'sku'), integer(request.body, 'count', 1, 1000));
+    await customers.cartAdd(user, text(request.body, 'sku'), integer(request.body, 'count', 1, 1000));
     response.sendStatus(204);
   });
   app.delete('/cart/:sku', async (request, response) => {
     const { user } = await authenticate(request);
-    await store.cartRemove(user, request.params.sku);
+    await customers.cartRemove(user, request.params.sku);
     response.sendStatus(204);
   });
   app.get('/cart', async (request, response) => {
     const { user } = await authenticate(request);
-    response.json(await store.cart(user));
+    response.json(await customers.cart(user));
+  });
+
+  app.post('/stock', async ({ body }, response) => {
+    response.json({ stock: await customers.restock(text(body, 'sku'), integer(body, 'count', 1, 1000)) });
+  });
+  app.put('/orders/:order', async (request, response) => {
+    const { user } = await authenticate(request);
+    if (!(await customers.checkout(user, request.params.order))) throw new HttpError(409, 'the cart is empty');
+    response.sendStatus(204);
+  });
+  app.put('/orders/:order/payment', async (request, response) => {
+    const { user } = await authenticate(request);
+    if (!(await customers.pay(user, request.params.order))) throw new HttpError(404, 'no such order');
+    response.sendStatus(204);
+  });
+  app.get('/orders', async (request, response) => {
+    const { user } = await authenticate(request);
+    response.json(await customers.latestOrders(user));
+  });
+  app.get('/overdue', async ({ query }, response) => {
+    response.json({ count: await customers.countOverdue(integer(query, 'seconds', 0, 1e9, 3600)) });
   });
 
   app.put('/products/:sku', async ({ params, body }, response) => {
@@ -102,12 +137,14 @@ export function createApp(store: Store): Express {
 
 const sendError: ErrorRequestHandler = (error, _request, response, next) => {
   const status = statusOf(error);
+  const detail = error instanceof ConditionError ? `${CONFLICTS[error.bucket]}: ${error.key}` : error.message;
   if (status === undefined) next(error);
-  else response.status(status).json({ detail: error.message });
+  else response.status(status).json({ detail });
 };
 
 function statusOf(error: unknown): number | undefined {
   if (error instanceof HttpError) return error.status;
+  if (error instanceof ConditionError) return 409;
   // Express throws these for a malformed body or URL path.
   if (error instanceof SyntaxError || error instanceof URIError) return 422;
   if (error instanceof InvalidRequestError || error instanceof TooLargeError) return 422;

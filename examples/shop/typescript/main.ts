@@ -1,6 +1,8 @@
 // Starts the shop, and a temporary cluster unless QUORATE_URL names one.
+import { Client } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 import { createApp } from './app.js';
+import { openCustomers } from './customers.js';
 import { Store } from './store.js';
 
 const port = Number(process.env.PORT || 8000);
@@ -11,7 +13,8 @@ if (!url) {
   url = `quorate://${cluster.endpoints}`;
 }
 
-createApp(await Store.open(url)).listen(port, '127.0.0.1', (error) => {
+const db = await Client.connect(url, { level: 'quorum' });
+createApp(await Store.open(db), await openCustomers(db)).listen(port, '127.0.0.1', (error) => {
   if (error) throw error;
   console.log(`The shop is at http://127.0.0.1:${port}`);
 });

@@ -1,5 +1,5 @@
-// The storage layer of a small shop, on Quorate.
-import { Client, ConflictError, Context, type Feed, codecs } from 'quorate';
+// Sessions, the catalogue, best sellers, rate limits and browsing history.
+import { type Client, type Feed, codecs } from 'quorate';
 
 const SESSIONS = { codec: codecs.text, ttlMs: 30 * 60_000 };
 const HISTORY = 100;
@@ -11,10 +11,10 @@ export class Store {
   private views = (user: string) => this.db.bucket('views', { ttlMs: 30 * 86_400_000 }).group(user);
   private constructor(private db: Client) {}
 
-  static async open(url: string): Promise<Store> {
-    const store = new Store(await Client.connect(url, { level: 'quorum' }));
-    for (const name of ['names', 'rates']) await store.db.ensureBucket(name, { conflictRule: 'strong' });
-    const skus = await store.db.ensureBucket('skus', { conflictRule: 'strong', feed: '1h', codec: codecs.json() });
+  static async open(db: Client): Promise<Store> {
+    const store = new Store(db);
+    await db.ensureBucket('rates', { conflictRule: 'strong' });
+    const skus = await db.ensureBucket('skus', { conflictRule: 'strong', feed: '1h', codec: codecs.json() });
     void store.follow(skus.changes({ existing: false }));
     return store;
   }
@@ -30,23 +30,6 @@ export class Store {
   }
   async logout(token: string): Promise<void> {
     await this.db.bucket('sessions').delete(token);
-  }
-
-  // names
-  register(name: string, profile: object): Promise<boolean> {
-    const claim = this.db.bucket('names').put(name, JSON.stringify(profile), { context: Context.ABSENT });
-    return claim.then(Boolean, (error) => (error instanceof ConflictError ? false : Promise.reject(error)));
-  }
-
-  // cart
-  async cartAdd(user: string, sku: string, count: number): Promise<void> {
-    await this.db.bucket('carts').map(user).increment(sku, count);
-  }
-  async cartRemove(user: string, sku: string): Promise<void> {
-    await this.db.bucket('carts').map(user).remove([sku]);
-  }
-  async cart(user: string): Promise<Record<string, number>> {
-    return Object.fromEntries(await this.db.bucket('carts').map<number>(user).get());
   }
 
   // catalogue
