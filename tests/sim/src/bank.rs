@@ -40,6 +40,8 @@ mod regions;
 mod retries;
 #[cfg(feature = "bugs")]
 mod scripts;
+#[cfg(feature = "bugs")]
+mod transactions;
 
 #[cfg(feature = "bugs")]
 mod searches;

@@ -167,7 +167,12 @@ impl Campaign {
                 && (has_autopilot || !name.starts_with("autopilot_"))
                 && (self.total.sometimes.updates > 0 || !EXTENDED_BRANCHES.contains(&name))
         };
-        let branches = self.branches.iter().filter(|(name, _)| is_possible(name));
+        // Runs with transactions have few keys and operations besides, so only their own branches count.
+        let is_tracked = |name: &str| match self.total.sometimes.transaction_commits {
+            0 => !name.starts_with("transaction_") && is_possible(name),
+            _ => name.starts_with("transaction_"),
+        };
+        let branches = self.branches.iter().filter(|(name, _)| is_tracked(name));
         let few = branches.filter(|(_, seeds)| seeds * SEEDS_PER_BRANCH < self.seeds);
         few.map(|(name, _)| *name).collect()
     }

@@ -320,6 +320,24 @@ sometimes! {
     region_failovers,
     /// Lists of a group in a region.
     region_lists,
+    /// Commits that succeeded for their clients.
+    transaction_commits,
+    /// Commits with a false condition.
+    transaction_conflicts,
+    /// Commits that failed with `maybe_applied`.
+    transaction_doubts,
+    /// Commits that a client repeated with the same idempotency key.
+    transaction_repeats,
+    /// Attempts that were aborted, and begun again.
+    transaction_restarts,
+    /// Attempts that the sweep finished.
+    transaction_recoveries,
+    /// Copies of records of transactions that were reaped.
+    transaction_records_reaped,
+    /// Backups that succeeded.
+    transaction_backups,
+    /// Steps that found a transaction excluded from a backup.
+    transaction_exclusions,
     /// Retries of clients.
     retries,
 }

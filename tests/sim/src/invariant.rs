@@ -99,6 +99,12 @@ pub enum Invariant {
     /// A query of a secondary index returns only matching `quorum` reads, in order, and finds every acknowledged entry that
     /// no write has changed. Once faults have ended, every index becomes ready, and has exactly the entries of its records.
     I42,
+    /// Transactions and strong operations are strictly serializable, a repeated commit has the same outcome, and an error
+    /// without `maybe_applied` has no effect. Once faults have ended, no unfinished record or saved value remains.
+    I43,
+    /// A backup holds each transaction wholly or not at all, with the writes that it relied on, and every write that was
+    /// acknowledged before the backup began.
+    I44,
     /// The code under test never panics.
     Panic,
 }
@@ -148,6 +154,8 @@ impl Invariant {
             Self::I40 => "a delete or removal finds what all owners had",
             Self::I41 => "an update applies once while one node coordinates",
             Self::I42 => "an index query finds the acknowledged values that match, in order, and nothing else",
+            Self::I43 => "transactions are strictly serializable, and leave nothing behind",
+            Self::I44 => "a backup holds only whole transactions, with what they relied on",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -39,6 +39,8 @@ pub struct Options {
     pub has_regions: bool,
     /// Whether every seed with a single ring has secondary indexes, instead of a third of them.
     pub has_indexes: bool,
+    /// Whether clients commit transactions on a few strong keys.
+    pub has_transactions: bool,
     /// The number of client operations, if not the default.
     pub operations: Option<u32>,
     /// The number of clients, overriding the seed's choice.
@@ -65,6 +67,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --autopilot                  the autopilot changes the ring, in some seeds beside operators; implies --ring
   --regions                    two to four regions, which are added, removed, promoted and lost
   --indexes                    every seed has secondary indexes, not only a third; not with --regions
+  --transactions               transactions and backups on a few strong keys; also with --ring and --regions
   --nodes N                    a single ring that starts with 3 to 120 nodes
   --without FAULT[,FAULT]      switch faults off    --operations N   --clients N   make a run smaller";
 
@@ -84,6 +87,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             has_autopilot: false,
             has_regions: false,
             has_indexes: false,
+            has_transactions: false,
             operations: None,
             clients: None,
             nodes: None,
@@ -112,6 +116,10 @@ quorate-sim                    2,000 seeds and a table of their figures
             }
             if argument == "--indexes" {
                 options.has_indexes = true;
+                continue;
+            }
+            if argument == "--transactions" {
+                options.has_transactions = true;
                 continue;
             }
             if argument == "--ring" {
@@ -169,6 +177,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             Some(nodes) if !self.has_regions => plan.with_founders(nodes),
             _ => plan.with_low_thresholds(),
         };
+        let plan = if self.has_transactions { plan.transactional() } else { plan };
         if seed.is_multiple_of(2) { plan.with_feed() } else { plan }
     }
 
@@ -176,7 +185,7 @@ quorate-sim                    2,000 seeds and a table of their figures
         if self.has_regions {
             return Plan::with_regions(seed).with_retries().with_caches().with_region_features();
         }
-        let plan = match (self.is_strong, self.is_ring || self.has_autopilot) {
+        let plan = match (self.is_strong || self.has_transactions, self.is_ring || self.has_autopilot) {
             (true, changes_ring) => Plan::strong(seed, changes_ring),
             (false, true) => Plan::changing(seed),
             (false, false) => Plan::new(seed),

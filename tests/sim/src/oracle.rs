@@ -55,6 +55,7 @@ mod safe_defaults;
 pub mod sessions;
 mod states;
 pub mod strong;
+pub mod transactions;
 mod ttl_changes;
 mod updates;
 mod writes;
@@ -308,6 +309,11 @@ impl Oracle {
 
     pub fn number(&self, store_key: &StoreKey) -> KeyNumber {
         self.by_store_key[store_key]
+    }
+
+    /// `None` for a key in the reserved bucket of transactions.
+    pub fn find(&self, store_key: &StoreKey) -> Option<KeyNumber> {
+        self.by_store_key.get(store_key).copied()
     }
 
     pub fn demand(&self, asked: &Consistency) -> Demand {

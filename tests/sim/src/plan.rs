@@ -21,6 +21,7 @@ mod regions;
 mod retries;
 mod scale;
 mod strong;
+mod transactions;
 
 pub use extended::Extended;
 pub use faults::{Fault, Faults};
@@ -31,6 +32,7 @@ pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape, Script};
 pub use retries::Workload;
 pub use scale::FOUNDERS_MAX;
 pub use strong::Strong;
+pub use transactions::TransactionPlan;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
@@ -137,6 +139,8 @@ pub struct Plan {
     pub feed: Option<FeedPlan>,
     /// `None` if no bucket has a secondary index.
     pub indexes: Option<IndexPlan>,
+    /// `None` if clients commit no transactions.
+    pub transactions: Option<TransactionPlan>,
     /// `None` for a single ring.
     pub regions: Option<Regions>,
     /// A ring of this many nodes counts as large, whatever the product's threshold.
@@ -273,6 +277,7 @@ impl Plan {
             autopilot: None,
             feed: None,
             indexes: None,
+            transactions: None,
             regions: None,
             large_from: usize::MAX,
             custody: Custody::OFF,

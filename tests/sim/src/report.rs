@@ -123,6 +123,7 @@ pub fn command(plan: &Plan, options: &Options) -> String {
         (options.has_autopilot, " --autopilot"),
         (options.has_regions, " --regions"),
         (options.has_indexes, " --indexes"),
+        (options.has_transactions, " --transactions"),
     ];
     let mut command = format!("quorate-sim --seed {} --trace", plan.seed);
     command.extend(modes.into_iter().filter_map(|(is_on, flag)| is_on.then_some(flag)));

@@ -67,6 +67,7 @@ mod script;
 mod serving;
 mod simulation;
 mod store;
+mod transactions;
 mod watching;
 
 use autopilot::Piloting;
@@ -81,6 +82,7 @@ pub use operators::Outcome;
 use queue::{Event, Queue};
 use regions::RegionState;
 pub use simulation::Simulation;
+use transactions::Transactions;
 use watching::Watches;
 
 /// The longest simulated time of a run's first phase: clients whose requests are always rejected must not make it
@@ -119,6 +121,8 @@ pub struct World {
     reaper_tasks: Rc<()>,
     /// Each ring change in progress holds a clone.
     operators: Rc<()>,
+    /// Each running backup holds a clone.
+    backups: Rc<()>,
     locked_out: BTreeSet<usize>,
     decided: BTreeMap<u64, Arc<Layout>>,
     nodes: Vec<Node>,
@@ -130,6 +134,7 @@ pub struct World {
     watches: Watches,
     feeds: Feeds,
     indexing: Indexing,
+    transactions: Transactions,
     piloting: Piloting,
     region: RegionState,
     trace: Trace,
@@ -157,7 +162,8 @@ impl World {
     fn new(plan: Plan, is_shown: bool) -> Self {
         let mut random = Random::new(plan.seed ^ 0x5151);
         let layout = Arc::new(layout(&plan, &mut random));
-        let keys = (0..plan.keys).map(|key| key_of(&plan, &layout, key)).collect();
+        let keys: Vec<_> = (0..plan.keys).map(|key| key_of(&plan, &layout, key)).collect();
+        let transactions = Transactions::new(keys.iter().map(|(address, _)| address.clone()).collect());
         let mut oracle = Oracle::new(TokenKey([1; 32]), BucketProperties::default().level, keys, &plan);
         oracle.is_region = plan.regions.is_some();
         oracle.decided(&layout);
@@ -172,10 +178,12 @@ impl World {
             lent: Lent::default(),
             reaper_tasks: Rc::default(),
             operators: Rc::default(),
+            backups: Rc::default(),
             locked_out: BTreeSet::new(),
             watches: Watches::new(plan.seed, &layout),
             feeds: Feeds::new(&plan, &layout),
             indexing: Indexing::default(),
+            transactions,
             piloting: Piloting::default(),
             region: RegionState::new(plan.nodes),
             decided: BTreeMap::from([(1, layout)]),

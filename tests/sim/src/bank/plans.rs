@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{autopilot, clocks, extended, feeds, indexes, reaping, regions, retries};
+use super::{autopilot, clocks, extended, feeds, indexes, reaping, regions, retries, transactions};
 use crate::plan::{Fault, Faults, Levels, Limits, Plan, Reaping};
 
 /// Failpoints that matter only while owners change, each with the faults that are more frequent in its runs, as mean
@@ -86,6 +86,7 @@ fn staged(bug: Bug, seed: u64) -> Option<Plan> {
         retries::plan,
         feeds::plan,
         indexes::plan,
+        transactions::plan,
         clocks::plan,
         lagging,
         competing,

@@ -132,7 +132,9 @@ impl History {
             | Action::PutIfAbsent { .. }
             | Action::Increment { .. }
             | Action::Update { .. }
-            | Action::Touch { .. } => return,
+            | Action::Touch { .. }
+            | Action::Commit { .. }
+            | Action::Step { .. } => return,
         };
         let expires_us = (ttl_ms > 0).then_some(began_us + 1_000 * ttl_ms);
         if is_expire(action) {

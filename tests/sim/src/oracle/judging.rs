@@ -85,6 +85,7 @@ impl Oracle {
             | Action::Update { .. }
             | Action::Touch { .. } => asks_majority(Kind::Write),
             Action::Delete { .. } => asks_majority(Kind::Read) && asks_majority(Kind::Write),
+            Action::Commit { .. } | Action::Step { .. } => unreachable!("transactions have their own oracle"),
         };
         let owners = receipt.answered.len().saturating_sub(receipt.stand_ins.into());
         let has_majority = is_quorum || !ownership.has_changed() && 2 * owners > ownership.newest().len();

@@ -139,6 +139,7 @@ impl Oracle {
             Action::Put { op_id, .. } | Action::Delete { op_id, .. } => self.by_op_id.get(op_id).copied(),
             Action::Update { .. } => self.calls.calls[call].op,
             Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Touch { .. } => None,
+            Action::Commit { .. } | Action::Step { .. } => None,
         };
         // No write fence rejects the attempts of an earlier call that failed.
         if let Some(op) = op.filter(|op| self.ops[*op].status == WriteStatus::Open) {

@@ -80,7 +80,7 @@ impl Oracle {
                 | Action::Increment { ttl_ms, .. }
                 | Action::Update { ttl_ms, .. }
                 | Action::Touch { ttl_ms, .. } => ttl_ms,
-                Action::Get { .. } | Action::Delete { .. } => 0,
+                Action::Get { .. } | Action::Delete { .. } | Action::Commit { .. } | Action::Step { .. } => 0,
             },
             dots: Dots::default(),
             status: WriteStatus::Open,

@@ -24,6 +24,7 @@ use super::{
     network::flipped,
     queue::{Body, Event, Party},
     ring::{identity, number},
+    transactions::told_by_engine,
 };
 use crate::{
     invariant::Invariant,
@@ -177,15 +178,11 @@ impl World {
     }
 
     fn begin_operation(&mut self, client: usize, operation: &Operation, is_forged: bool, timeout_ms: u64) -> u64 {
-        self.oracle.asked(operation);
         self.trace.line(self.now_us, || format!("c{client} asks to {}", outline(operation)));
         let deadline_us = self.now_us + timeout_ms * 1_000;
-        let key = self.oracle.number(&operation.address.store_key);
-        self.oracle.client_history(key).begin(&operation.action, self.now_us, client < self.plan.strong.old_clients);
-        let began = match self.plan.is_strong {
-            true if self.plan.strong.has_numbers => self.begin_number(key, &operation.action),
-            true => self.oracle.registers().seen(key),
-            false => extended::change_of(&operation.action).map_or(0, |change| self.oracle.called(client, key, change)),
+        let began = match self.has_transactions() {
+            true => self.begin_transactional(operation),
+            false => self.begin_on_key(client, operation),
         };
         let client = &mut self.clients[client];
         client.sequence += 1;
@@ -195,6 +192,18 @@ impl World {
             Pending { operation: operation.clone(), began_us: self.now_us, deadline_us, is_forged, began },
         );
         token
+    }
+
+    /// Tells the oracles of an operation, and returns its [`Pending::began`].
+    fn begin_on_key(&mut self, client: usize, operation: &Operation) -> usize {
+        self.oracle.asked(operation);
+        let key = self.oracle.number(&operation.address.store_key);
+        self.oracle.client_history(key).begin(&operation.action, self.now_us, client < self.plan.strong.old_clients);
+        match self.plan.is_strong {
+            true if self.plan.strong.has_numbers => self.begin_number(key, &operation.action),
+            true => self.oracle.registers().seen(key),
+            false => extended::change_of(&operation.action).map_or(0, |change| self.oracle.called(client, key, change)),
+        }
     }
 
     /// Selects some gets and writes with a context, on plain keys. A repeated write gets the same answer.
@@ -211,6 +220,11 @@ impl World {
     }
 
     fn draw(&mut self, client: usize) -> (Operation, bool) {
+        if self.has_transactions() {
+            let mut operation = self.draw_transactional();
+            operation.action.set_op_id(self.op_id(client));
+            return (operation, false);
+        }
         if self.random.chance(500)
             && let Some(operation) = self.clients[client].again.take()
         {
@@ -309,7 +323,7 @@ impl World {
         }
     }
 
-    fn weighted(&mut self, weights: &[u32]) -> usize {
+    pub(super) fn weighted(&mut self, weights: &[u32]) -> usize {
         let mut at = self.random.below(weights.iter().sum::<u32>().into()) as u32;
         weights
             .iter()
@@ -451,6 +465,9 @@ impl World {
 
     fn remember_result(&mut self, client: usize, pending: &Pending, result: &Result<Reply, Error>) {
         let operation = &pending.operation;
+        if self.has_transactions() {
+            return self.end_transactional(pending.began, operation, told_by_engine(result));
+        }
         if self.plan.strong.has_numbers {
             return self.judge_number(client, operation, pending.began, result);
         }
@@ -503,7 +520,7 @@ fn outline(operation: &Operation) -> String {
     let what = extended::outline(&operation.action);
     let Consistency { level, r, w, n, .. } = operation.consistency;
     let [r, w] = [u8::from(r), u8::from(w)];
-    format!("{what} {} {level:?} r{r} w{w} n{n}", String::from_utf8_lossy(&operation.address.key))
+    format!("{what} {} {level:?} r{r} w{w} n{n}", extended::key_outline(&operation.address))
 }
 
 fn told(result: &Result<Reply, Error>) -> String {

@@ -187,7 +187,11 @@ impl Simulation {
     fn read_everywhere(&mut self, key: usize) {
         let left = self.owners_left(key).len() as u8;
         let is_minority = self.plan.is_strong && 2 * usize::from(left) <= self.oracle.owners(key).len();
-        if Exemption::LostMajority.excuses(left == 0 || is_minority) || self.oracle.violation().is_some() {
+        // A key with an intent also needs the owners of its transaction's record.
+        let may_lack_record = self.has_transactions() && self.has_lost_majority();
+        if Exemption::LostMajority.excuses(left == 0 || is_minority || may_lack_record)
+            || self.oracle.violation().is_some()
+        {
             return;
         }
         let consistency = match self.plan.is_strong {
@@ -373,7 +377,10 @@ impl World {
     }
 
     pub(super) fn is_level(&self) -> bool {
-        !self.is_reaping() && self.hints_left().is_empty() && (0..self.plan.keys).all(|key| self.is_key_in_sync(key))
+        !self.is_reaping()
+            && self.hints_left().is_empty()
+            && (0..self.plan.keys).all(|key| self.is_key_in_sync(key))
+            && self.unfinished_transactions().is_none()
     }
 
     fn judge_end(&mut self) {
@@ -390,6 +397,9 @@ impl World {
             }
             let stranded = self.stranded(key);
             self.oracle.judge_end(key, &owners, &stranded);
+        }
+        if let Some(what) = self.unfinished_transactions() {
+            self.oracle.broken(Invariant::I43, || what);
         }
         let hints = self.hints_left();
         if !hints.is_empty() {

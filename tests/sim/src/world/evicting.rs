@@ -38,10 +38,9 @@ pub(super) struct Evictions {
 /// An operation of a reaper that is in flight.
 pub(super) struct ReaperOperation {
     pub(super) operation: Operation,
-    key: KeyNumber,
     began_us: u64,
-    /// The operation's number in the strong key's call history, if it evicts a strong key.
-    call: Option<usize>,
+    /// If it evicts a strong key: that key, and the operation's number in its call history.
+    call: Option<(KeyNumber, usize)>,
     /// The operation's outcome, for the multi-region checker.
     outcome: Promise<Outcome>,
 }
@@ -78,20 +77,21 @@ impl World {
     /// Gives a delete its id, and announces an eviction. The other deletes are not reported to any oracle, because they
     /// must not affect any read.
     pub(super) fn issue(&mut self, node: usize, mut operation: Operation) -> ReaperOperation {
-        let (key, outcome, mut call) = (self.oracle.number(&operation.address.store_key), Promise::new(), None);
+        let (outcome, mut call) = (Promise::new(), None);
         let (client, now) = (self.random.draw() | 1, hlc::clock_of(self.nodes[node].wall_ms(self.now_us)));
         let is_strong = self.newest().is_strong(&String::from_utf8_lossy(&operation.address.bucket));
         operation.action.set_op_id(if is_strong { OpId::stamped(client, now) } else { OpId { client, sequence: 1 } });
         if strips_at(&operation.action).is_none() {
+            let key = self.oracle.number(&operation.address.store_key);
             if let Action::Delete { basis, seen_clock, .. } = &operation.action {
                 self.judge_eviction(node, key, basis, *seen_clock);
                 self.oracle.asked(&operation);
                 self.oracle.client_history(key).begin(&operation.action, self.now_us, false);
-                call = self.plan.is_strong.then(|| self.oracle.strong(key).begin(Intent::Delete, self.now_us));
+                call = self.plan.is_strong.then(|| (key, self.oracle.strong(key).begin(Intent::Delete, self.now_us)));
             }
             self.notify(node, Notice::Evicting(key, operation.action.clone(), outcome.clone()));
         }
-        ReaperOperation { operation, key, began_us: self.now_us, call, outcome }
+        ReaperOperation { operation, began_us: self.now_us, call, outcome }
     }
 
     fn judge_eviction(&mut self, node: usize, key: KeyNumber, basis: &Basis, seen_clock: u64) {
@@ -119,7 +119,7 @@ impl World {
     }
 
     pub(super) fn issued_ended(&mut self, node: usize, issued: ReaperOperation, reply: &Reply) {
-        let ReaperOperation { operation, key, began_us, call, outcome } = issued;
+        let ReaperOperation { operation, began_us, call, outcome } = issued;
         let (store_key, found) = (operation.address.store_key, &mut self.running(node).evictions.found);
         match (reply.outcome.clone(), strips_at(&operation.action)) {
             (Outcome::Found { siblings, context }, _) => drop(found.insert(store_key, (siblings, context))),
@@ -136,8 +136,8 @@ impl World {
             _ => ClientResult::Stored,
         };
         match (call, &reply.outcome) {
-            (Some(call), _) if result == ClientResult::Denied => self.oracle.strong(key).deny(call),
-            (Some(call), Outcome::Stored { clock, .. }) => {
+            (Some((key, call)), _) if result == ClientResult::Denied => self.oracle.strong(key).deny(call),
+            (Some((key, call)), Outcome::Stored { clock, .. }) => {
                 self.oracle.strong(key).succeed(call, Response::stored(*clock), self.now_us);
             }
             _ if result == ClientResult::Stored && !self.plan.is_strong && !self.is_region() => {

@@ -9,7 +9,7 @@ use dynamo::{
     },
     ident::OpId,
     layout::Level,
-    operation::{Action, Basis, Consistency, Operation, Outcome},
+    operation::{Action, Address, Basis, Consistency, Operation, Outcome, Part, Step},
     token::{self, Undelete},
 };
 
@@ -126,6 +126,11 @@ pub(super) fn change_of(action: &Action) -> Option<Change> {
     Update::decode(changes)?.changes.pop()
 }
 
+/// A key, for the event log.
+pub(super) fn key_outline(Address { key, .. }: &Address) -> String {
+    str::from_utf8(key).map_or_else(|_| format!("{key:x}"), str::to_owned)
+}
+
 /// An action, for the event log.
 pub(super) fn outline(action: &Action) -> String {
     let on = |basis: &Basis| match basis {
@@ -140,6 +145,15 @@ pub(super) fn outline(action: &Action) -> String {
         Action::PutIfAbsent { value, .. } => format!("put {} if absent", Short(value)),
         Action::Delete { basis, .. } => format!("delete{}", on(basis)),
         Action::Increment { increment, .. } => format!("increment by {}", increment.by),
+        Action::Commit { transaction, .. } => {
+            let part = |it: &Part| format!("{} if {:?}: {:?}", key_outline(&it.address), it.precondition, it.write);
+            format!("commit [{}]", transaction.parts.iter().map(part).collect::<Vec<_>>().join("; "))
+        }
+        Action::Step { step, .. } => match &**step {
+            Step::Prepare { attempt, part, .. } => format!("prepare {} to {:?}", attempt.number, part.write),
+            Step::Resolve { attempt, commit } => format!("resolve {} by {commit:?}", attempt.number),
+            other => format!("{other:?}"),
+        },
         Action::Touch { ttl_ms, .. } => format!("touch for {ttl_ms} ms"),
         Action::Update { changes, is_retry, op_id: OpId { client, sequence }, ttl_ms, .. } => {
             let (changes, lane) = (Update::decode(changes).map_or(Vec::new(), |update| update.changes), *client as u16);

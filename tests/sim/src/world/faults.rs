@@ -229,6 +229,9 @@ impl World {
         if !self.is_region() && self.random.chance(200) && self.rot_hint(node) {
             return true;
         }
+        if self.has_transactions() && self.random.chance(500) && self.rot_reserved(node) {
+            return true;
+        }
         let key = self.random.index(self.plan.keys);
         let store_key = self.oracle.address(key).store_key;
         let Some(record) = self.nodes[node].disk.records.get(&store_key).cloned() else { return false };

@@ -103,15 +103,20 @@ impl World {
 
     /// In a run with indexes, wraps the value of a put in a document with random fields.
     pub(super) fn with_document(&mut self, mut action: Action) -> Action {
-        if let Action::Put { value, .. } | Action::PutIfAbsent { value, .. } = &mut action
-            && self.plan.indexes.is_some()
-            && !self.random.chance(OTHER_VALUES)
-        {
-            let document = Document::draw(&mut self.random);
-            *value = document.encode(value);
-            self.indexing.documents.insert(value.clone(), SHAPES.map(|shape| document.tuples(&shape)));
+        if let Action::Put { value, .. } | Action::PutIfAbsent { value, .. } = &mut action {
+            *value = self.document(value.clone());
         }
         action
+    }
+
+    pub(super) fn document(&mut self, value: Bytes) -> Bytes {
+        if self.plan.indexes.is_none() || self.random.chance(OTHER_VALUES) {
+            return value;
+        }
+        let document = Document::draw(&mut self.random);
+        let value = document.encode(&value);
+        self.indexing.documents.insert(value.clone(), SHAPES.map(|shape| document.tuples(&shape)));
+        value
     }
 
     /// Adds or drops a random index.

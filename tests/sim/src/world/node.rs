@@ -277,6 +277,7 @@ impl World {
         self.notify(node, Notice::Started);
         self.start_control(node);
         self.start_index_tasks(node);
+        self.start_transaction_tasks(node);
         let at_us = self.now_us + self.random.around(self.plan.repair.scrub_every_ms * 1_000);
         self.queue.push(at_us, Event::Scrub { node, incarnation });
         if self.plan.changes_ring() {
@@ -425,6 +426,7 @@ impl World {
                 None => inputs.push_back(Input::Forwarded { call, result: Err(ForwardFailed { sent: false }) }),
             },
             Effect::Regions(work) => self.notify(node, Notice::Work(work)),
+            Effect::Transactions(work) => self.spawn_transaction_work(node, work),
             Effect::FetchLayout { epoch } => self.schedule_fetch(node, epoch),
             Effect::Reply { request, reply } => self.reply(node, request, reply),
         }

@@ -68,6 +68,7 @@ impl World {
             Action::Delete { .. } => Intent::Delete,
             Action::Increment { ttl_ms, .. } => Intent::Increment { ttl_ms: *ttl_ms },
             Action::Update { .. } => unreachable!("strong buckets have no data types"),
+            Action::Commit { .. } | Action::Step { .. } => unreachable!("transactions have their own oracle"),
             Action::Put { value, basis: Basis::Context(_), ttl_ms, .. } => {
                 Intent::Swap { sum: parse(value).unwrap_or(0), ttl_ms: *ttl_ms }
             }

@@ -80,10 +80,13 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
         (0..world.plan.nodes).for_each(|node| world.reset_time(node));
         RefCell::new(world)
     };
+    let rings: Vec<_> = (0..regions.rings.len()).map(ring).collect();
+    let transactions = rings[0].borrow().transactions.clone();
+    rings.iter().for_each(|world| world.borrow_mut().transactions = transactions.clone());
     let globe = Rc::new(MultiRegionWorld {
         plan: plan.clone(),
         regions: regions.clone(),
-        rings: (0..regions.rings.len()).map(ring).collect(),
+        rings,
         executor: Executor::default(),
         replicators: RefCell::default(),
         links: RefCell::default(),

@@ -6,7 +6,7 @@ use dynamo::{
     command::Command,
     coordinator::{CallId, Input, RequestId},
     layout::NodeIndex,
-    operation::{Operation, Outcome, Reply, WriteQuorum},
+    operation::{Action, Answer, Operation, Outcome, Reply, Step, WriteQuorum},
     tick::Tick,
 };
 
@@ -31,8 +31,20 @@ pub(super) struct Pending {
 #[derive(Clone, Debug)]
 pub(super) enum Asker {
     Task(Promise<Reply>),
-    Client { batch: u64, index: usize },
-    Forwarder { node: Party, incarnation: u64, call: CallId },
+    /// The coordinator of a transaction.
+    Step {
+        reply: Promise<Reply>,
+        is_unrouted: bool,
+    },
+    Client {
+        batch: u64,
+        index: usize,
+    },
+    Forwarder {
+        node: Party,
+        incarnation: u64,
+        call: CallId,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -93,6 +105,10 @@ impl World {
         process.coordinator.set_custody(process.control.custody.get().0);
         let request = RequestId(process.next_request);
         process.next_request += 1;
+        let is_unrouted = match asker {
+            Asker::Step { is_unrouted, .. } => is_unrouted,
+            _ => hops == 0 && self.plan.limits.distance_ms > 0,
+        };
         let judged = Request { operation: operation.operation.clone(), arrived_us: self.now_us, wall_ms };
         self.oracle.arrived(&judged, jump_ms);
         let pending = Pending { asker, request: judged, deadline, has_witness: operation.attempt.witness.is_some() };
@@ -103,7 +119,6 @@ impl World {
         if self.get_locally(node, request, &operation, hops) {
             return;
         }
-        let is_unrouted = hops == 0 && self.plan.limits.distance_ms > 0;
         let input = match is_unrouted {
             true => Input::Unrouted { request, operation, deadline, now_wall_ms: wall_ms },
             false => Input::Client { request, operation, hops, deadline, now_wall_ms: wall_ms },
@@ -153,10 +168,11 @@ impl World {
         }
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);
-        if !is_relayed {
+        let is_judged = !is_relayed && !pending.request.operation.action.is_transactional();
+        if is_judged {
             self.note_for_watches(node, &pending.request, &reply);
         }
-        if !is_relayed && !self.is_region() {
+        if is_judged && !self.is_region() {
             // The node may have learned a layout without a member that has answered.
             let former =
                 |index| self.decided.get(&reply.receipt.epoch)?.member(index).map(|it| super::ring::number(it.id));
@@ -176,7 +192,7 @@ impl World {
 
     pub(super) fn deliver(&mut self, node: usize, asker: Asker, reply: Reply) {
         match asker {
-            Asker::Task(promise) => promise.set(reply),
+            Asker::Task(promise) | Asker::Step { reply: promise, .. } => promise.set(reply),
             Asker::Client { batch, index } => self.fill(node, batch, index, reply),
             Asker::Forwarder { node: to, incarnation: asked_by, call } => {
                 let body = Body::Forwarded { call, result: Box::new(Ok(reply)) };
@@ -207,7 +223,9 @@ impl World {
 /// An operation and its result, in one line.
 fn outline(operation: &Operation, reply: &Reply) -> String {
     let what = extended::outline(&operation.action);
+    let is_step = matches!(&operation.action, Action::Step { step, .. } if !matches!(**step, Step::Read { .. }));
     let outcome = match &reply.outcome {
+        Outcome::Found { .. } if is_step => format!("{:?}", Answer::try_from(reply.outcome.clone())),
         Outcome::Found { siblings, .. } => {
             let values: Vec<String> = siblings.iter().map(|one| Short(&one.value).to_string()).collect();
             format!("found {}", values.join(" | "))
@@ -219,6 +237,6 @@ fn outline(operation: &Operation, reply: &Reply) -> String {
         }
     };
     let answered: Vec<u16> = reply.receipt.answered.iter().map(|node| node.0).collect();
-    let key = String::from_utf8_lossy(&operation.address.key).into_owned();
+    let key = extended::key_outline(&operation.address);
     format!("to {what} of {key} {:?}: {outcome}, by {answered:?}", operation.consistency.level)
 }

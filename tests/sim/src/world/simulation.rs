@@ -26,6 +26,8 @@ impl Simulation {
         }
         self.converge_again();
         self.judge_indexes();
+        let error = self.clock_error();
+        self.judge_transactions(error);
         if self.violation().is_none() {
             self.judge_watches();
         }

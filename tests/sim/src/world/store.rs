@@ -200,7 +200,7 @@ impl World {
             // It concerns no single key; its changes to rows and records are checked when they are durable.
             return self.oracle.may_take_writer(node);
         }
-        let key = self.oracle.number(&operation.store_key());
+        let Some(key) = self.oracle.find(&operation.store_key()) else { return self.note_reserved(node, note) };
         let is_reaped = after.is_none() || note.is_demotion();
         if let (WriteOperation::Reap { clock, .. }, Some(before), true) = (operation, before, is_reaped) {
             self.judge_grace(key, before, *clock);
@@ -266,6 +266,15 @@ impl World {
             (_, ReplicaReply::Corrupt) => self.found_corrupt(node, operation.store_key()),
             _ => {}
         }
+    }
+
+    /// No oracle follows the records in the reserved bucket of transactions.
+    fn note_reserved(&mut self, node: usize, Note { operation, outcome, before, after, .. }: &Note) {
+        if *outcome == ReplicaReply::Corrupt {
+            self.found_corrupt(node, operation.store_key());
+        }
+        let is_reaped = matches!(operation, WriteOperation::Reap { .. }) && before.is_some() && after.is_none();
+        self.figures.sometimes.transaction_records_reaped += u64::from(is_reaped);
     }
 
     fn report_to_regions(&mut self, node: usize, key: usize, note: &Note) {
@@ -338,7 +347,7 @@ impl World {
         self.update_indexes(node, changes);
         self.nodes[node].disk.apply(changes);
         for (store_key, record) in &changes.records {
-            let key = self.oracle.number(store_key);
+            let Some(key) = self.oracle.find(store_key) else { continue };
             self.nodes[node].unreadable.remove(&key);
             if self.is_region() {
                 record.iter().for_each(|record| self.notify(node, Notice::Committed(key, record.clone())));

@@ -240,7 +240,8 @@ impl World {
     }
 
     pub(super) fn announce(&mut self, node: usize, store_key: StoreKey, dot: Dot) {
-        self.trace.line(self.now_us, || format!("n{node} expects {dot:x?} of key {}", self.oracle.number(&store_key)));
+        let Some(key) = self.oracle.find(&store_key) else { return };
+        self.trace.line(self.now_us, || format!("n{node} expects {dot:x?} of key {key}"));
         if let Some(log) = self.watches.logs.get_mut(&node) {
             log.announce(store_key, dot, self.nodes[node].wall_ms(self.now_us));
         }
@@ -303,7 +304,7 @@ impl World {
     ) {
         let ReplicaReply::Record(merged) = reply else { return };
         let [Ok(sent), Ok(record)] = [sent, merged].map(|bytes| record::decode(&store_key, bytes)) else { return };
-        let key = self.oracle.number(&store_key);
+        let Some(key) = self.oracle.find(&store_key) else { return };
         let stored: Vec<Object> =
             self.oracle.active_owners(key).iter().filter_map(|it| self.object_at(*it, key)).collect();
         // The reply also has the owner's own siblings, which the import does not acknowledge.

@@ -52,7 +52,7 @@ impl World {
         after: Option<&Bytes>,
     ) -> Option<PendingEntry> {
         self.plan.feed.filter(|_| log::is_logged(operation))?;
-        let store_key = operation.store_key();
+        let store_key = Some(operation.store_key()).filter(|key| self.oracle.find(key).is_some())?;
         let bytes = [before, after].map(|record| record.map(AsRef::as_ref));
         let loses_key = log::loses_key(&store_key, bytes[0], bytes[1]);
         let entry = self.entry_of(&store_key, log::logged_digest(bytes[0], bytes[1]).or(loses_key.then_some(0))?);
@@ -117,6 +117,7 @@ impl World {
             let is_listed =
                 |key: &StoreKey| *key > after && segment.contains(&key.id()) && is_owned(&layout.partition(&key.id()));
             let listed = self.nodes[node].disk.records.iter().filter(|(key, _)| is_listed(key));
+            let listed = listed.filter(|(key, _)| self.oracle.find(key).is_some());
             for (count, (store_key, bytes)) in (1..=limit).zip(listed) {
                 record::verify(store_key, bytes).ok()?;
                 page.entries.extend(log::logged_digest(None, Some(bytes)).map(|it| self.entry_of(store_key, it)));

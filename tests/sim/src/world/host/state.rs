@@ -42,6 +42,7 @@ pub(in crate::world) struct Control {
     pub(in crate::world) reaping: ReapState,
     /// The custody setting (which nodes may hold a partition's data), and the timestamp at which it was set.
     pub(in crate::world) custody: Cell<(Custody, u64)>,
+    pub(in crate::world) transactions: control::transactions::Shared,
     /// The tasks that wait for a layout.
     pub(super) ring_waiters: RefCell<Vec<Waker>>,
     state: State,
@@ -62,6 +63,7 @@ impl Control {
             node,
             reaping: ReapState::new(world.incarnations, stored.uptime(world.now_us), &tables.settings()),
             custody: Cell::new(custody_of(&tables.settings())),
+            transactions: Default::default(),
             ring_waiters: RefCell::default(),
             state: State::new(me, &stored.ring, tables.settings(), Ok(tables.staged()), tables.departures()),
             members: RefCell::new(Arc::new(

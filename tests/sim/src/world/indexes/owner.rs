@@ -178,7 +178,7 @@ impl IndexOwner for Owner {
                 world.found_corrupt(node, *key);
                 return Err(Failure::new(ErrorCode::Corrupt, "the partition has damaged records"));
             }
-            let address = world.oracle.address(world.oracle.number(key));
+            let Some(address) = world.oracle.find(key).map(|key| world.oracle.address(key)) else { continue };
             keys.extend((bucket_of(&address.bucket) == bucket.as_bytes()).then(|| address.clone()));
         }
         Ok((keys, page.get(PAGE_RECORDS - 1).copied()))

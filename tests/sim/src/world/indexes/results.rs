@@ -8,7 +8,7 @@ use dynamo::{
     hlc,
     index::query::Query,
     layout::{Layout, NodeIndex, bucket_of},
-    operation::{Action, Address, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
+    operation::{Action, Address, Consistency, Operation, Outcome, PartWrite, Receipt, Reply, Sibling},
     range_read::{RangeRead, Required},
 };
 
@@ -40,6 +40,7 @@ pub(super) struct Results {
 #[derive(Clone, Debug)]
 pub(super) struct Chosen {
     value: Bytes,
+    /// 0 if a transaction has written it, which returns no clock. Such values never recur.
     clock: u64,
     /// It lives at least until this clock.
     expires: u64,
@@ -58,6 +59,12 @@ impl World {
     pub(in crate::world) fn note_chosen(&mut self, Operation { address, action, .. }: &Operation, outcome: &Outcome) {
         if !self.plan.is_strong || self.plan.indexes.is_none() {
             return;
+        }
+        for part in action.parts() {
+            if let PartWrite::Put { value, ttl_ms: 0 } = &part.write {
+                let chosen = Chosen { value: value.clone(), clock: 0, expires: u64::MAX };
+                self.indexing.chosen.insert(self.oracle.number(&part.address.store_key), chosen);
+            }
         }
         let (value, clock, expires) = match (action, outcome) {
             (Action::Get { without_values: false }, Outcome::Found { siblings, .. }) => {
@@ -168,7 +175,8 @@ impl World {
     /// Checks a get that began after a query had missed this value.
     pub(super) fn judge_missed(&mut self, results: &Results, (key, missed): &(KeyNumber, Chosen), outcome: &Outcome) {
         let Outcome::Found { siblings, .. } = outcome else { return };
-        if self.oracle.is_whole(*key) && siblings.iter().any(|it| it.clock == missed.clock && it.value == missed.value)
+        if self.oracle.is_whole(*key)
+            && siblings.iter().any(|it| [0, it.clock].contains(&missed.clock) && it.value == missed.value)
         {
             let (value, query) = (&missed.value, &results.query);
             self.oracle.broken(Invariant::I42, || format!("key {key} still has {value:?}, which {query:?} has missed"));

@@ -121,7 +121,7 @@ impl World {
         }
         let mut written = BTreeMap::new();
         for (key, after) in &changes.history {
-            if self.plan.is_strong {
+            if self.plan.is_strong && self.oracle.find(key).is_some() {
                 self.note_ballot(node, key, after.as_ref());
             }
             let state = &mut self.nodes[node];

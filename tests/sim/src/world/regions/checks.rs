@@ -26,6 +26,7 @@ use crate::{
         World,
         autopilot::liveness::{PROPOSAL_TIMEOUT_MS, RESUME_MS},
         reaping,
+        transactions::told_by_node,
     },
 };
 
@@ -121,8 +122,12 @@ impl MultiRegionWorld {
             let record = self.copies(key).pop().and_then(|(_, record)| record);
             self.oracle().judge_record(key, record.as_ref());
         }
-        for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Strong) {
-            self.eventually(async || self.read_strong(key).await).await;
+        if self.plan.transactions.is_some() {
+            self.judge_transactions().await;
+        } else {
+            for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Strong) {
+                self.eventually(async || self.read_strong(key).await).await;
+            }
         }
         let listed = self.oracle().listed();
         for ring in listed {
@@ -266,12 +271,40 @@ impl MultiRegionWorld {
         let call = (self.oracle().strong(key).begin(Intent::Read, self.now_us()), self.now_us());
         let outcome = self.attempt(ring, key, Consistency::default(), GET).await;
         self.oracle().strong_ended(key, call, &outcome);
-        let errors = (0..self.rings.len()).map(|ring| self.ring(ring).clock_error().excused_ms);
-        let error = ClockError { allowed_ms: self.plan.clock_tolerance_ms(), excused_ms: errors.max().unwrap_or(0) };
+        let error = self.clock_error();
         match outcome {
             Outcome::Failed(failure) => Err((Invariant::I26, format!("r{ring} can't read key {key}: {failure:?}"))),
             _ => self.oracle().strong(key).judge(error).map_err(|what| (Invariant::I13, format!("key {key}: {what}"))),
         }
+    }
+
+    /// Requires that every region finishes all transactions, and that every key can be read.
+    async fn judge_transactions(&self) {
+        let listed = self.oracle().listed();
+        for ring in listed {
+            let unfinished = || self.ring(ring).unfinished_transactions().map(|it| format!("in r{ring}, {it}"));
+            self.eventually(async || unfinished().map_or(Ok(()), |what| Err((Invariant::I43, what)))).await;
+        }
+        for key in 0..self.plan.keys {
+            self.eventually(async || {
+                let (ring, get) =
+                    (self.pick(&self.oracle().listed()), self.operation(key, Consistency::default(), GET));
+                let call = self.ring(0).begin_transactional(&get);
+                let outcome = self.attempt(ring, key, get.consistency, GET).await;
+                self.ring(0).end_transactional(call, &get, told_by_node(&outcome));
+                let Outcome::Failed(failure) = outcome else { return Ok(()) };
+                Err((Invariant::I43, format!("r{ring} can't read key {key}: {failure:?}")))
+            })
+            .await;
+        }
+        let error = self.clock_error();
+        self.ring(0).judge_transactions(error);
+        self.collect_violation(0);
+    }
+
+    fn clock_error(&self) -> ClockError {
+        let errors = (0..self.rings.len()).map(|ring| self.ring(ring).clock_error().excused_ms);
+        ClockError { allowed_ms: self.plan.clock_tolerance_ms(), excused_ms: errors.max().unwrap_or(0) }
     }
 
     /// Requests an audit in the primary, unless no region has a deleted key any more.

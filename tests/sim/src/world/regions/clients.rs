@@ -27,7 +27,7 @@ use crate::{
         strong::{EPOCH, Intent, encode},
     },
     plan::{Fault, KeyKind, Regions},
-    world::{WALL_MS, serving::Asker},
+    world::{WALL_MS, serving::Asker, transactions::told_by_node},
 };
 
 /// Maximum latency of a local operation in a healthy ring: a few commits, and less than most cross-region round trips.
@@ -95,8 +95,11 @@ impl MultiRegionWorld {
         consistency: Consistency,
         action: Action,
     ) -> Outcome {
-        let operation = Operation { address: self.regions.address(key), consistency, action };
-        self.run_command(self.any_member(ring), key, operation.into()).await
+        self.run_command(self.any_member(ring), key, self.operation(key, consistency, action).into()).await
+    }
+
+    pub(super) fn operation(&self, key: KeyNumber, consistency: Consistency, action: Action) -> Operation {
+        Operation { address: self.regions.address(key), consistency, action }
     }
 
     pub(super) async fn run_command(&self, place: Place, key: KeyNumber, command: Command) -> Outcome {
@@ -174,6 +177,7 @@ impl Client {
             let key = globe.below(globe.plan.keys as u64) as usize;
             match globe.regions.kind(key) {
                 KeyKind::Plain => self.use_plain(key).await,
+                KeyKind::Strong if globe.plan.transactions.is_some() => self.use_transactions(key).await,
                 KeyKind::Strong => self.use_strong(key).await,
                 KeyKind::Counter => self.update(key, Kind::Counter).await,
                 KeyKind::Set => self.update(key, Kind::Set).await,
@@ -274,9 +278,8 @@ impl Client {
     }
 
     async fn use_strong(&mut self, key: KeyNumber) {
-        let globe = &self.globe;
-        self.stamp = hlc::clock_of(WALL_MS + globe.now_us() / 1_000).max(self.stamp + 1);
-        let (op_id, epoch) = (OpId::stamped(self.id, self.stamp), globe.oracle().strong(key).next_epoch());
+        let globe = Rc::clone(&self.globe);
+        let (op_id, epoch) = (self.stamped_id(), globe.oracle().strong(key).next_epoch());
         let ttl_ms = if globe.plan.expiring > 0 && epoch % 2 == 0 { STRONG_TTL_MS } else { 0 };
         let intent = match globe.below(10) {
             _ if globe.chance(globe.regions.deletes / 2) => Intent::Delete,
@@ -285,11 +288,31 @@ impl Client {
             _ => Intent::Read,
         };
         let (call, began_us) = (globe.oracle().strong(key).begin(intent, globe.now_us()), globe.now_us());
-        let (_, outcome) = self.with_retry(key, Consistency::default(), |_| strong_action(intent, op_id)).await;
-        if let Outcome::Failed(failure) = &outcome {
+        let operation = globe.operation(key, Consistency::default(), strong_action(intent, op_id));
+        let (_, outcome) = self.with_retry(key, |_| operation.clone()).await;
+        self.correct_stamp(&outcome);
+        globe.oracle().strong_ended(key, (call, began_us), &outcome);
+    }
+
+    /// All rings share the history of transactions, so any of them can keep it.
+    async fn use_transactions(&mut self, key: KeyNumber) {
+        let mut operation = self.globe.ring(0).draw_transactional();
+        operation.action.set_op_id(self.stamped_id());
+        let call = self.globe.ring(0).begin_transactional(&operation);
+        let (_, outcome) = self.with_retry(key, |_| operation.clone()).await;
+        self.correct_stamp(&outcome);
+        self.globe.ring(0).end_transactional(call, &operation, told_by_node(&outcome));
+    }
+
+    fn stamped_id(&mut self) -> OpId {
+        self.stamp = hlc::clock_of(WALL_MS + self.globe.now_us() / 1_000).max(self.stamp + 1);
+        OpId::stamped(self.id, self.stamp)
+    }
+
+    fn correct_stamp(&mut self, outcome: &Outcome) {
+        if let Outcome::Failed(failure) = outcome {
             self.stamp = self.stamp.max(failure.stale_stamp.as_ref().map_or(0, |stale| stale.least.max(stale.now)));
         }
-        globe.oracle().strong_ended(key, (call, began_us), &outcome);
     }
 
     /// Each update has a bit of its own: as its amount, or as the member that it adds.
@@ -315,26 +338,23 @@ impl Client {
             let (ring, _, outcome) = client.run(key, operation).await;
             (ring, outcome)
         } else {
-            self.with_retry(key, consistency, action).await
+            self.with_retry(key, |is_retry| self.globe.operation(key, consistency, action(is_retry))).await
         };
         self.globe.oracle().update_ended(ring, (key, bit), consistency, &outcome);
     }
 
     /// Repeats an operation that is in doubt, or whose reply is lost. Returns the ring of the last attempt.
-    async fn with_retry(
-        &self,
-        key: KeyNumber,
-        level: Consistency,
-        action: impl Fn(bool) -> Action,
-    ) -> (usize, Outcome) {
+    async fn with_retry(&self, key: KeyNumber, operation: impl Fn(bool) -> Operation) -> (usize, Outcome) {
+        let attempt =
+            |ring, is_retry| self.globe.run_command(self.globe.any_member(ring), key, operation(is_retry).into());
         let ring = self.any_ring(key);
-        let outcome = self.globe.attempt(ring, key, level, action(false)).await;
+        let outcome = attempt(ring, false).await;
         let is_in_doubt = matches!(&outcome, Outcome::Failed(failure) if failure.maybe_applied);
         if !self.globe.chance(if is_in_doubt { 500 } else { 50 }) {
             return (ring, outcome);
         }
         let ring = self.any_ring(key);
-        match self.globe.attempt(ring, key, level, action(true)).await {
+        match attempt(ring, true).await {
             Outcome::Failed(failure) => (ring, Outcome::Failed(failure.after_another())),
             outcome => (ring, outcome),
         }
