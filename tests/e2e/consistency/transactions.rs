@@ -57,7 +57,7 @@ fn all_actions_take_effect_or_none() {
         assert_false(change(1).await, 1);
 
         let stored = a.put("brief", "7").ttl(Duration::from_millis(300)).await.unwrap();
-        let brief = stored.context().unwrap().clone();
+        let brief = stored.context.unwrap();
         tokio::time::sleep(Duration::from_millis(400)).await;
         assert_false(db.transaction().put(&a, "brief", "8").context(&brief).commit().await, 0);
         db.transaction().increment(&a, "brief", 1).commit().await.unwrap();
