@@ -178,6 +178,17 @@ def test_a_write_is_traced_from_the_application_to_the_disks(nodes, collector, c
     assert {node for node, span in parts.values() if span.name == "write to disk"} == {"n1", "n2", "n3"}
 
 
+def test_a_transaction_joins_the_trace_of_its_request(nodes, collector) -> None:
+    with quorate.connect(nodes[0].address, **PATIENT) as db:
+        db.ensure_bucket("seats", conflict_rule="strong")
+    number, actions = os.urandom(16).hex(), b'[{"op": "increment", "bucket": "seats", "key": "sold"}]'
+    request = Request(f"{nodes[0].url}/v1/transactions?timeout=30s", actions, {"traceparent": traceparent(number)})
+    build_opener(ProxyHandler({})).open(request, timeout=WAIT_SECONDS).close()
+    # Only spans that descend from the caller's count: the request, and its commit.
+    names = [span.name for _, span in collector.trace(number, 2, writes_only=True).values()]
+    assert "POST /v1/transactions" in names
+
+
 def test_what_the_application_does_not_record_is_not_sent(nodes, collector) -> None:
     unwanted, wanted = os.urandom(16).hex(), os.urandom(16).hex()
     by_http(nodes, traceparent(unwanted, flags="00"))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dynamo::{
     ident::{BUCKET_DEFAULT, is_bucket_name},
-    operation::{self, Address, ErrorCode, Failure, Part, PartWrite, Precondition},
+    operation::{self, Address, Consistency, ErrorCode, Failure, Part, PartWrite, Precondition},
     transaction::{BYTES_MAX, KEYS_MAX},
 };
 use quorate::{Context, Error, Transaction};
@@ -91,10 +91,12 @@ impl Actions {
         &self.0.parts
     }
 
-    /// The client's transaction with these actions, ready for its options and its commit.
-    pub fn transaction(&self, connection: &ClusterConnection) -> Result<Transaction, Error> {
+    /// The client's transaction with these actions, ready for its options and its commit. `traceparent` replaces the
+    /// connection's trace.
+    pub fn transaction(&self, connection: &ClusterConnection, traceparent: Option<&str>) -> Result<Transaction, Error> {
         self.parts().iter().try_fold(connection.client().transaction(), |transaction, part| {
-            let bucket = connection.whole_bucket(Key::from(&part.address).bucket);
+            let bucket = connection.bucket(Key::from(&part.address), Consistency::default());
+            let bucket = traceparent.into_iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
             let key = part.address.key.clone();
             let context = match &part.precondition {
                 Precondition::None => None,

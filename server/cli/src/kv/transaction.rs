@@ -57,7 +57,7 @@ impl Transaction {
         let actions = Actions::parse(&encoding::read_value(&self.file)?)
             .map_err(|failure| CommandError::usage(failure.message).next("quorate help kv transaction"))?;
         client::with_connection(&self.cluster, async |connection| {
-            let transaction = actions.transaction(connection)?;
+            let transaction = actions.transaction(connection, None)?;
             let transaction = self.idempotency_key.clone().into_iter().fold(transaction, Builder::idempotency_key);
             let is_each_quorum = self.level == Some(LevelName::EachQuorum);
             let transaction = if is_each_quorum { transaction.each_quorum() } else { transaction };

@@ -123,7 +123,7 @@ impl Execution<'_> {
         }
         caller.count_request(call.token)?;
         let session = gateway.session(origin, self.headers).await?;
-        let mut transaction = actions.transaction(&session)?.timeout(time_left(call)?);
+        let mut transaction = actions.transaction(&session, call.traceparent)?.timeout(time_left(call)?);
         if let Some(key) = idempotency_key {
             transaction = transaction.idempotency_key(Bytes::copy_from_slice(key));
         }

@@ -422,7 +422,7 @@ async fn route(connection: &Connection, head: &Parts, body: Body) -> Response<Bo
 fn trace(gateway: &Gateway, head: &mut Parts) -> Option<TraceSpan> {
     let given = head.headers.get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
     let route = match head.uri.path() {
-        BATCH => BATCH.to_owned(),
+        path @ (BATCH | TRANSACTIONS) => path.to_owned(),
         path => Resource::of(path)?.route(Scope::of(path)?.group().is_some()),
     };
     let span = gateway.node.trace(&format!("{} {route}", head.method), given)?;

@@ -17,7 +17,7 @@ use super::{
 
 pub(super) async fn commit(connection: &Connection, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let parameters = Parameters::of(uri, &["level", "timeout"])?.at_majority()?;
+    let parameters = Parameters::of(uri, &["level", "timeout"])?.at_majority()?.traced(headers);
     if user_session(headers)?.is_some() {
         return Err(Problem::invalid(
             "Quorate-Session: transactions do not support sessions, because strong keys need none; nothing was done",
