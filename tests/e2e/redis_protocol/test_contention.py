@@ -97,6 +97,16 @@ def test_commands_that_replace_a_busy_counter_succeed_and_lose_no_increment(clus
             assert call("DEL", "deleted") == 1
 
 
+def test_transactions_on_several_keys_succeed_beside_a_busy_counter(cluster: Cluster) -> None:
+    take = "return redis.call('INCRBY', KEYS[2], redis.call('GETSET', KEYS[1], 0))"
+    with Proxy(cluster.endpoints, "--database=0=data", timeout="5s") as proxy, proxy.connect() as call:
+        with incrementing(cluster, "busy") as sums:
+            for _ in range(5):
+                total = call("EVAL", take, 2, "busy", "total")
+                assert int(call("MGET", "busy", "total")[1]) == total
+        assert sum(map(int, call("MGET", "busy", "total"))) == len(sums)
+
+
 def test_a_contended_counter_can_expire_change_its_type_and_be_watched(cluster: Cluster) -> None:
     with (
         Proxy(cluster.endpoints, "--database=0=data", timeout="10s") as proxy,

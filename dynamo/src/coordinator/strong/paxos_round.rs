@@ -231,16 +231,19 @@ impl PaxosRound {
     }
 
     fn note_contention(&self, decision: &Decision, state: &OperationState, shared: &mut Shared) {
-        let Some(Change { mutation: Mutation::Set(_, Expected::Version { .. }), .. }) = self.change else { return };
+        let expected = match self.change.as_ref().map(|change| &change.mutation) {
+            Some(Mutation::Set(_, expected)) => expected,
+            Some(Mutation::Prepare(preparation)) => &preparation.expected,
+            _ => return,
+        };
+        let Expected::Version { .. } = expected else { return };
         let store_key = state.operation.address.store_key;
         match decision {
-            Decision::Conflict { .. } => shared.registers.pauses.on_conflict(store_key, shared.now),
-            Decision::Applied { .. } => shared.registers.pauses.on_success(store_key),
-            Decision::Read
-            | Decision::Blocked
-            | Decision::Answered(_)
-            | Decision::Invalid(_)
-            | Decision::Refused(_) => {}
+            Decision::Conflict { .. } | Decision::Invalid(Failure { code: ErrorCode::Conflict, .. }) => {
+                shared.registers.pauses.on_conflict(store_key, shared.now);
+            }
+            Decision::Applied { .. } | Decision::Answered(_) => shared.registers.pauses.on_success(store_key),
+            Decision::Read | Decision::Blocked | Decision::Invalid(_) | Decision::Refused(_) => {}
         }
     }
 
