@@ -186,6 +186,19 @@ def test_the_old_release_restores_a_backup_from_before_finalization(release: Pat
         assert target.run("kv", "get", "key 1") == "value 1"
 
 
+def test_the_old_release_makes_backups_until_transactions_are_used(release: Path, tmp_path: Path) -> None:
+    with Cluster(nodes=3) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        operator, strong = Operator(cluster), db.ensure_bucket("strong", conflict_rule="strong")
+        strong.put("key", "value")
+        for program in (None, release, release):
+            operator.run("backup", "create", str(tmp_path), program=program)
+        assert operator.ask("backup", "verify", str(tmp_path))["buckets"] == {"strong": 1}
+        db.transaction().delete(strong, "key").commit()
+        for options in ([], ["--full"]):
+            message = operator.run("backup", "create", str(tmp_path), *options, program=release, code=EXIT_REFUSED)
+            assert "the cluster uses transactions" in message
+
+
 def test_compression_feeds_and_backups_survive_an_upgrade_and_a_rollback(release: Path, tmp_path: Path) -> None:
     backup, expected = str(tmp_path / "backup"), {}
     with Cluster(nodes=3, program=release) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
