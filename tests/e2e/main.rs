@@ -39,6 +39,7 @@ mod consistency {
     mod sessions;
     mod strong;
     mod touch;
+    mod transaction_readers;
     mod transactions;
     mod watch;
 }

@@ -80,12 +80,14 @@ def test_every_method_that_touches_keys_is_counted(node: Node) -> None:
     path = "/v1/buckets/all"
     with connect(node) as db:
         bucket = db.ensure_bucket("all", indexes={"by_name": ["name"]})
+        strong = db.ensure_bucket("strong", conflict_rule="strong")
         calls: dict[str, list[tuple[str, Callable[[], object]]]] = {
             "execute": [
                 ("put", lambda: bucket.put("k", "v")),
                 ("get", lambda: bucket.get("k")),
                 ("put", lambda: bucket.ranking("r").add("m", 1)),
                 ("delete", lambda: bucket.ranking("r").clear()),
+                ("commit", lambda: db.transaction().put(strong, "k", "v").commit()),
             ],
             "list": [
                 ("list", lambda: bucket.group("g").list()),

@@ -5,6 +5,7 @@ mod bounds;
 mod damage;
 mod expiry;
 mod feed;
+mod intents;
 mod interruptions;
 mod model;
 mod rankings;

@@ -143,7 +143,7 @@ impl Driver {
                 id = %address.store_key.id(),
                 need = reply.receipt.need,
                 left_out,
-                "slow {} in bucket {}: {outcome}; {}",
+                "slow {} in bucket {}: {outcome}{}",
                 slow.operation,
                 slow.bucket,
                 describe_owners(&slow.timing.replicas),
@@ -251,7 +251,7 @@ impl Driver {
 }
 
 fn describe_owners(replicas: &[ReplicaTiming]) -> String {
-    let mut text = String::from("owners:");
+    let mut text = String::from(if replicas.is_empty() { "" } else { "; owners:" });
     for ReplicaTiming { node, answered, answered_ms, disk_ms, round_trip_ms } in replicas {
         let _ = match (answered, answered_ms) {
             (true, Some(ms)) => write!(text, " {node} answered within {ms} ms"),

@@ -185,8 +185,12 @@ fn dictionary_offsets(directory: &Path) -> Vec<u64> {
 
 #[test]
 fn records_of_every_shape_are_restored_and_those_that_gain_nothing_stay_plain() {
-    let register =
-        Register { applied: Default::default(), promised: Ballot { counter: 3, proposer: 4 }, is_accepted: true };
+    let register = Register {
+        pending: None,
+        applied: Default::default(),
+        promised: Ballot { counter: 3, proposer: 4 },
+        is_accepted: true,
+    };
     let (mut encoder, mut restored) = (Encoder::default(), Vec::new());
     for record in [
         record_with(1, &[vec![7; 100]]),
