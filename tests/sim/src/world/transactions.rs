@@ -16,7 +16,7 @@ use std::{
 use dynamo::{
     codec::Codec,
     ident::StoreKey,
-    operation::{Address, Operation, Outcome, Reply},
+    operation::{Action, Address, Operation, Outcome, Reply},
     record,
     transaction::{RecordKey, Status},
 };
@@ -70,6 +70,11 @@ impl World {
         let verdict = self.history().end(call, told, self.now_us);
         self.judge_outcome(verdict);
         self.learn_from(operation, told);
+        if let (Action::Get { .. }, Told::Done(Outcome::Found { siblings, .. })) = (&operation.action, told)
+            && !self.is_region()
+        {
+            self.note_read_for_watches(operation.address.store_key, siblings[0].clock);
+        }
         if operation.action.is_transactional() {
             self.figures.sometimes.transaction_commits += u64::from(matches!(told, Told::Done(_)));
             self.figures.sometimes.transaction_conflicts += u64::from(matches!(told, Told::Conflict(_)));

@@ -284,6 +284,13 @@ impl World {
         }
     }
 
+    /// A commit returns no clocks, so watches and feeds owe its versions once a get has returned them.
+    pub(super) fn note_read_for_watches(&mut self, store_key: StoreKey, clock: u64) {
+        if let Some(logged) = self.watches.logged.get(&(store_key, clock)) {
+            self.watches.acknowledged.entry((store_key, clock)).or_insert(logged.first_us..self.now_us);
+        }
+    }
+
     /// Watches wait for an import as for a client's write, until the returned guard is dropped.
     pub(super) fn begin_import(&mut self, node: usize) -> Arc<()> {
         let (guard, process) = (Arc::new(()), self.running(node));

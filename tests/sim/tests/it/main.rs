@@ -10,6 +10,7 @@ mod membership;
 mod refinement;
 mod retried_updates;
 mod runs;
+mod transactions;
 
 #[path = "../../../support/src/harness.rs"]
 #[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
