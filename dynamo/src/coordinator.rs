@@ -93,7 +93,7 @@ impl Coordinator {
     /// A coordinator without operations. It regards every peer as reachable.
     pub fn new(config: CoordinatorConfig) -> Self {
         let config = CoordinatorConfig {
-            operations_max: config.operations_max.min(call::SLOTS_MAX / 2),
+            operations_max: config.operations_max.min(call::SLOTS_MAX / 3),
             late_replies_max: config.late_replies_max.min(call::SLOTS_MAX / 2),
             ..config
         };

@@ -7,7 +7,7 @@ use dynamo::{
     bug::{self, Bug},
     hlc,
     ident::OpId,
-    operation::{Answer, ErrorCode, Failure, Outcome, Part, Receipt, RecordStep, Reply, Step, Transaction},
+    operation::{Answer, ErrorCode, Failure, Outcome, Part, PartWrite, Receipt, RecordStep, Reply, Step, Transaction},
     tick::Tick,
     transaction::{AttemptId, Commit, PATIENCE_MAX_MS, PATIENCE_MS, RecordKey, State, Status, Terms},
 };
@@ -87,7 +87,10 @@ impl Request {
     }
 
     async fn begin(&self, host: &impl Host, nonce: u64, hash: u128) -> Result<(Option<Status>, Receipt), Failure> {
-        let (has_idempotency_key, is_each_quorum) = (self.transaction.has_idempotency_key, self.is_each_quorum);
+        // Without a write, a repeat is harmless, and its user may have no right to store anything for long.
+        let writes = self.transaction.parts.iter().any(|part| part.write != PartWrite::Nothing);
+        let (has_idempotency_key, is_each_quorum) =
+            (self.transaction.has_idempotency_key && writes, self.is_each_quorum);
         let names = |part: &Part| (part.address.bucket.clone(), part.address.key.clone());
         let keys = self.transaction.parts.iter().map(names).collect();
         let terms = Terms { nonce, hash, has_idempotency_key, is_each_quorum, keys };

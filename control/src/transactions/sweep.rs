@@ -7,7 +7,7 @@ use dynamo::{
     operation::{Address, Consistency, RecordStep, Step},
     reap::{Filter, Horizon, Purpose, Scope},
     record::{self, Record},
-    transaction::{AttemptId, KEPT_WITH_KEY_MS, RecordKey, State, backups::ListChange},
+    transaction::{AttemptId, KEPT_WITH_KEY_MS, RecordKey, State, Status, backups::ListChange},
 };
 use futures_util::future::join_all;
 
@@ -52,8 +52,7 @@ pub async fn sweep(host: &impl Host) {
 
 /// Returns how long the store took.
 async fn search(host: &impl Host, purpose: Purpose, visit: impl AsyncFn(&[StoreKey])) -> u64 {
-    let clock = hlc::clock_of(host.wall_ms().saturating_sub(INTERVAL_MS));
-    let filter = Filter::new(Scope::All, Horizon { expired: clock, written: clock }, purpose);
+    let filter = Filter::new(Scope::All, Horizon { expired: 0, written: 0 }, purpose);
     let (mut after, mut searched_ms) = (None, 0);
     loop {
         let began = host.now();
@@ -71,20 +70,29 @@ async fn search(host: &impl Host, purpose: Purpose, visit: impl AsyncFn(&[StoreK
 
 /// This node's copy of the record may be stale. The round that inspects it also brings that up to date.
 async fn recover(host: &impl Host, store_key: StoreKey) -> Option<()> {
-    let record: RecordKey = stored(host, store_key)?.key[..].try_into().ok()?;
-    let inspect = async |is_each_quorum| {
-        ask_record(host, on_record(&record, RecordStep::Inspect, is_each_quorum), background_deadline(host))
-            .await
-            .ok()?
-            .0
-    };
-    let mut status = inspect(false).await?;
+    let Record { key, object, .. } = stored(host, store_key)?;
+    let written_ms = hlc::wall_ms_of(object.versions.first()?.clock);
+    let record: RecordKey = key[..].try_into().ok().filter(|_| host.wall_ms().abs_diff(written_ms) >= INTERVAL_MS)?;
+    let status = inspect(host, &record, false).await.filter(|it| it.state != State::Pending && !it.is_finished())?;
     if status.terms.is_each_quorum && matches!(status.state, State::Committed(_)) {
-        status = inspect(true).await?;
+        // A region that is down must not hold up the sweep.
+        let task = host.clone();
+        host.spawn(async move {
+            if inspect(&task, &record, true).await.is_some() {
+                finish(&task, record, status).await;
+            }
+        });
+    } else {
+        finish(host, record, status).await;
     }
-    if status.state == State::Pending || status.is_finished() {
-        return None;
-    }
+    Some(())
+}
+
+async fn inspect(host: &impl Host, record: &RecordKey, is_each_quorum: bool) -> Option<Status> {
+    ask_record(host, on_record(record, RecordStep::Inspect, is_each_quorum), background_deadline(host)).await.ok()?.0
+}
+
+async fn finish(host: &impl Host, record: RecordKey, status: Status) {
     let (layout, is_old) = (host.layout(), host.wall_ms().saturating_sub(status.began_ms) > KEPT_WITH_KEY_MS);
     let addresses = status.terms.keys.into_iter().map(|(bucket, key)| Address::new(bucket, key));
     // A bucket that is not strong here was dropped, unless this node has not heard of it yet.
@@ -92,7 +100,6 @@ async fn recover(host: &impl Host, store_key: StoreKey) -> Option<()> {
     let (id, is_each_quorum) = (AttemptId { record, number: status.number }, status.terms.is_each_quorum);
     host.observe(Event::Recovered);
     resolution::finish(host.clone(), Attempt { id, keys, is_each_quorum }, status.state).await;
-    Some(())
 }
 
 async fn release(host: &impl Host, keys: &[StoreKey]) {

@@ -154,7 +154,8 @@ pub(super) fn check(request: &Request, waiting: usize, shared: &mut Shared) -> R
     if request.deadline <= shared.now {
         return Err(failure::expired());
     }
-    if waiting >= shared.config.operations_max {
+    let ends_waits = || matches!(&request.operation.action, Action::Step { step, .. } if step.ends_waits());
+    if waiting >= shared.config.operations_max && !(ends_waits() && waiting < shared.config.operations_max / 4 * 5) {
         shared.counters.overloads += 1;
         return Err(failure::overloaded());
     }

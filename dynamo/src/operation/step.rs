@@ -70,6 +70,11 @@ impl Step {
         Operation { address, consistency, action: Action::Step { step: self.into(), op_id: OpId::NONE } }
     }
 
+    /// Whether other operations may be waiting for it, while it waits for none. So it must not queue behind them.
+    pub fn ends_waits(&self) -> bool {
+        !matches!(self, Self::Prepare { .. } | Self::Read { .. })
+    }
+
     /// An upper estimate of its encoded size, apart from a few hundred bytes.
     pub fn bytes(&self) -> usize {
         match self {

@@ -59,24 +59,24 @@ pub enum Purpose {
     /// Dead strong keys with an abandoned promise. No audit removes them until a round with a higher ballot has
     /// superseded the promise.
     Settle,
-    /// The records of transactions that were last written before the horizon, and are not finished.
+    /// The records of transactions that are not finished.
     Finish,
     /// Strong keys with values that were saved for backups.
     Release,
 }
 
 impl Purpose {
-    /// Why a record needs the sweep of transactions before any other, and since which clock. Does not verify it.
-    pub fn of_transactions(bytes: &[u8]) -> Option<(Self, u64)> {
+    /// Why a record needs the sweep of transactions before any other. Does not verify it.
+    pub fn of_transactions(bytes: &[u8]) -> Option<Self> {
         if !bytes.get(..2).is_some_and(record::is_register) {
             return None;
         }
         let (bucket, key) = record::names(bytes)?;
         let is_record = bucket == RECORDS_BUCKET.as_bytes() && key.len() == size_of::<RecordKey>();
         if is_record && record::dead_since(bytes).is_none() {
-            return Some((Self::Finish, record::newest_clock(bytes)?));
+            return Some(Self::Finish);
         }
-        record::has_saved(bytes).then_some((Self::Release, 0))
+        record::has_saved(bytes).then_some(Self::Release)
     }
 }
 
@@ -154,7 +154,7 @@ impl Filter {
     /// Judges a stored record. A damaged one is never selected.
     pub fn select(&self, store_key: &StoreKey, bytes: &[u8]) -> Option<Candidate> {
         if matches!(self.purpose, Purpose::Finish | Purpose::Release) {
-            Purpose::of_transactions(bytes).filter(|it| it.0 == self.purpose && it.1 <= self.horizon.latest())?;
+            Purpose::of_transactions(bytes).filter(|purpose| *purpose == self.purpose)?;
             let digest = record::verify(store_key, bytes).ok()?;
             return Some(Candidate::live(*store_key, digest));
         }

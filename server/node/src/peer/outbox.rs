@@ -15,8 +15,9 @@ const CALLS_IN_FLIGHT_MAX: usize = 4;
 /// connection allows 256 concurrent calls, so five busy queues stay below that.
 const DISTANT_CALLS_IN_FLIGHT_MAX: usize = 50;
 
-/// Maximum number of calls in flight from a queue whose operations may wait for each other.
-const SEPARATE_CALLS_IN_FLIGHT_MAX: usize = 160;
+/// Maximum number of calls in flight from a queue whose operations may wait for each other. With the other
+/// queues whose calls can wait for it, that leaves room on the connection for the calls that end the wait.
+const SEPARATE_CALLS_IN_FLIGHT_MAX: usize = 128;
 
 /// Maximum size of each call beyond `CALLS_IN_FLIGHT_MAX`. Together, these calls are smaller than one full batch.
 const DISTANT_CALL_BYTES_MAX: usize = 64 << 10;
@@ -133,13 +134,13 @@ impl<T> Outbox<T> {
         let mut departure = OutgoingBatch { items, deadline: now, trace: None };
         let mut bytes = 0;
         while let Some(first) = self.waiting.front() {
-            let is_apart = first.trace != departure.trace
+            let is_apart = !is_last && first.trace != departure.trace
                 || self
                     .belong_together
                     .zip(departure.items.last())
                     .is_some_and(|(test, last)| !test(last, &first.item));
             let is_full = departure.items.len() >= BATCH_OPERATIONS_MAX
-                || ((bytes + first.bytes > BATCH_BYTES_MAX || !is_last && is_apart) && !departure.items.is_empty());
+                || ((bytes + first.bytes > BATCH_BYTES_MAX || is_apart) && !departure.items.is_empty());
             if is_full {
                 break;
             }
@@ -265,6 +266,14 @@ mod tests {
         }
         let last = outbox.next_call(Tick(1), &mut expired).unwrap();
         assert_eq!(last.items, [8, 9, 10], "the last call leaves nothing behind");
+    }
+
+    #[test]
+    fn operations_that_may_wait_for_each_other_never_share_a_call() {
+        let mut outbox = Outbox::separating(usize::MAX, |one: &u32, other| one / 2 == other / 2);
+        (0..300).for_each(|item| outbox.push(waiting(item, 1, 100), Urgency::Awaited).unwrap());
+        let calls: Vec<_> = std::iter::from_fn(|| outbox.next_call(Tick(1), &mut Vec::new())).collect();
+        assert!(calls.len() == 128 && calls.iter().all(|call| call.items.len() == 2));
     }
 
     #[test]

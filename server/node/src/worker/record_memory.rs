@@ -56,10 +56,10 @@ impl RecordMemory {
         Self { free_bytes: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, window_bytes: bytes_max.into() }
     }
 
-    /// The bytes that an operation on this record must reserve, if any. A record above the limit takes all of it.
-    pub(super) fn needed(&self, key: &StoreKey, snapshot: &mut Snapshot<'_>) -> Option<u32> {
-        let bytes = snapshot.record_bytes(key);
-        (bytes >= COUNTED_BYTES_MIN).then(|| self.weigh(bytes))
+    /// The bytes that an operation on these records must reserve, if any. Above the limit, they take all of it.
+    pub(super) fn needed(&self, keys: impl Iterator<Item = StoreKey>, snapshot: &mut Snapshot<'_>) -> Option<u32> {
+        let bytes = keys.map(|key| snapshot.record_bytes(&key)).filter(|bytes| *bytes >= COUNTED_BYTES_MIN).sum();
+        (bytes > 0).then(|| self.weigh(bytes))
     }
 
     fn weigh(&self, bytes: usize) -> u32 {
@@ -92,8 +92,14 @@ impl RecordMemory {
     }
 }
 
-/// Whether an operation needs a reservation if its record is large.
-pub(super) fn uses_record(operation: &Command, layout: &Layout) -> bool {
+/// The records for which an operation needs a reservation if they are large. A commit reserves for all its keys before it
+/// sets an intent. The later steps reserve nothing, because those that hold the reservations may be waiting for them.
+pub(super) fn used_records(operation: &Command, layout: &Layout) -> impl Iterator<Item = StoreKey> {
+    let own = uses_own_record(operation, layout).then_some(operation.address.store_key);
+    own.into_iter().chain(operation.action.parts().iter().map(|part| part.address.store_key))
+}
+
+fn uses_own_record(operation: &Command, layout: &Layout) -> bool {
     match operation.action {
         // The size of a reply limits the values that a call reads.
         Action::Get { without_values } => without_values,
@@ -107,7 +113,6 @@ pub(super) fn uses_record(operation: &Command, layout: &Layout) -> bool {
         | Action::Increment { .. }
         | Action::Touch { .. }
         | Action::Update { .. } => true,
-        // Those that hold the reservations may be waiting for it.
         Action::Commit { .. } | Action::Step { .. } => false,
     }
 }

@@ -97,9 +97,10 @@ impl Location {
 impl Entry {
     /// `None` if no sweep will select the record, which is not verified.
     pub(crate) fn of(store_key: StoreKey, bytes: &[u8]) -> Option<Self> {
-        if let Some((purpose, due)) = Purpose::of_transactions(bytes) {
-            let location = Location { kind: Kind::swept_for(purpose)[0], slot: slot_of(due), store_key };
-            return Some(Self { location, due, purposes: flag(purpose) });
+        // They are always due, because their clocks may be wrong.
+        if let Some(purpose) = Purpose::of_transactions(bytes) {
+            let location = Location { kind: Kind::swept_for(purpose)[0], slot: 0, store_key };
+            return Some(Self { location, due: 0, purposes: flag(purpose) });
         }
         let due = record::due_since(bytes)?;
         let (has_value, is_settled) = (!record::outline(bytes)?.1, record::is_settled(bytes));

@@ -352,13 +352,14 @@ fn writes_of(operation: &WriteOperation) -> u64 {
 /// majority has voted for it. A transaction is refused when it prepares a value, and must be able to end after that.
 fn is_vote_admitted(pressure: Pressure, Record { bucket, object, .. }: &Record) -> bool {
     let (ballot, now) = (object.ballot(), hlc::clock_of(crate::wall_clock::wall_ms()));
+    let changes_only_intents = object.register.as_ref().is_some_and(|register| register.is_accepted);
     let is_new_value =
         |it: &Intent| it.token == ballot.token() && matches!(it.effect, Effect::Put { .. } | Effect::Add { .. });
     let is_admitted = |version: &Version| match (bucket == RECORDS_BUCKET, version.dot == ballot.dot()) {
         // Only the step that begins an attempt has an operation ID.
         (true, is_new) => pressure == Pressure::Soft || !is_new || version.op_id.is_none(),
         (false, true) => version.op_id.is_of_transaction(),
-        (false, false) => pressure == Pressure::Soft || version.is_expired(now),
+        (false, false) => pressure == Pressure::Soft || version.is_expired(now) || changes_only_intents,
     };
     !object.pending().is_some_and(|pending| pending.intents.iter().any(is_new_value)) && object.live().all(is_admitted)
 }

@@ -56,7 +56,8 @@ impl Round {
             let is_own = status.terms.nonce == terms.nonce;
             let is_replaced = match status.state {
                 State::Aborted => true,
-                _ if status.terms.hash != terms.hash => {
+                // Other regions may lack the intents of a commit that was not at `each_quorum`.
+                _ if status.terms.hash != terms.hash || terms.is_each_quorum && !status.terms.is_each_quorum => {
                     return Some(Decision::Invalid(Failure::new(ErrorCode::InvalidRequest, idempotency::REUSED)));
                 }
                 State::Pending => !is_own && self.age_ms(status.began_ms) >= self.rules.patience_ms,

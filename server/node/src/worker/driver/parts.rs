@@ -4,12 +4,12 @@
 
 use std::{
     rc::Rc,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use dynamo::{
     command::Command,
-    ident::StoreKey,
     operation::{Action, ErrorCode, Failure},
 };
 use tokio::{
@@ -20,7 +20,7 @@ use tokio::{
 use super::{CallOptions, Client, Driver, PendingCallId};
 use crate::{
     maintenance::prefetch,
-    worker::record_memory::{RecordMemory, uses_record},
+    worker::record_memory::{RecordMemory, used_records},
 };
 
 /// Maximum number of a call's writes that start together. Starting all writes of the largest call would delay other
@@ -94,7 +94,8 @@ impl Driver {
         while rest.len() > 0 {
             yield_now().await;
             let part = &rest.as_slice()[..first_part(rest.as_slice(), WRITES_AT_ONCE)];
-            let keys = part.iter().filter_map(|operation| self.measured_key(operation));
+            let known = Arc::clone(&self.ring_snapshot());
+            let keys = part.iter().flatten().flat_map(|operation| used_records(operation, known.layout()));
             let mut cold = keys.filter(|key| self.node.store.is_cold(key)).peekable();
             let is_prefetched = cold.peek().is_some();
             if let Err(failure) = prefetch(&self.node.store, cold).await {
@@ -132,24 +133,19 @@ impl Driver {
         is_prefetched: bool,
     ) -> Result<usize, u32> {
         let (memory, mut snapshot) = (self.record_memory(terms), self.node.store.snapshot());
-        let part = &rest[..first_part(rest, WRITES_AT_ONCE)];
+        let (part, known) = (&rest[..first_part(rest, WRITES_AT_ONCE)], self.ring_snapshot());
         for (at, operation) in part.iter().enumerate() {
-            let Some(key) = self.measured_key(operation) else { continue };
-            if !is_prefetched && self.node.store.is_cold(&key) {
+            let Ok(operation) = operation else { continue };
+            let keys = || used_records(operation, known.layout());
+            if !is_prefetched && keys().any(|key| self.node.store.is_cold(&key)) {
                 return Ok(at);
             }
-            if let Some(bytes) = memory.needed(&key, &mut snapshot) {
+            if let Some(bytes) = memory.needed(keys(), &mut snapshot) {
                 let Some(reserved) = memory.try_reserve(bytes) else { return if at > 0 { Ok(at) } else { Err(bytes) } };
                 self.with_client(call, |client| client.reserved.push((first + at, reserved)));
             }
         }
         Ok(part.len())
-    }
-
-    /// The key of an operation whose record must be measured before it starts.
-    fn measured_key(&self, operation: &Decoded) -> Option<StoreKey> {
-        let operation = operation.as_ref().ok()?;
-        uses_record(operation, self.ring_snapshot().layout()).then_some(operation.address.store_key)
     }
 
     fn record_memory(&self, terms: CallOptions) -> &RecordMemory {
@@ -190,7 +186,9 @@ pub(super) fn weigh_writes(operations: &[Decoded]) -> usize {
 }
 
 fn weight(operation: &Decoded) -> usize {
-    let weigh = |action: &Action| usize::from(action.is_write()) + action.payload_bytes() / WRITE_BYTES;
+    let weigh = |action: &Action| {
+        usize::from(action.is_write()).max(action.parts().len()) + action.payload_bytes() / WRITE_BYTES
+    };
     operation.as_ref().map_or(0, |operation| weigh(&operation.action))
 }
 
