@@ -198,3 +198,18 @@ def test_a_backup_fails_if_transactions_become_possible_and_run_meanwhile(tmp_pa
         assert ("began to use transactions" in errors) == commits
         assert len(command("backup list", tmp_path)["backups"]) == (0 if commits else 1)
         assert command("backup create", tmp_path)["records"] == BALLAST_KEYS + (2 if commits else 0)
+
+
+def test_a_full_cluster_can_announce_a_backup(tmp_path: Path) -> None:
+    with Cluster(1, {"max_bytes": 4 << 20}) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        strong, stored = db.ensure_bucket("strong", conflict_rule="strong"), 0
+        while stored < 1_000:
+            try:
+                db.transaction().put(strong, str(stored), os.urandom(10_000)).commit()
+            except quorate.QuorateError as error:
+                assert error.code == "storage_full"
+                break
+            stored += 1
+        assert 0 < stored < 1_000
+        Command(cluster)("backup create", tmp_path)
+        assert Command()("backup verify", tmp_path)["buckets"] == {"strong": stored}
