@@ -60,7 +60,8 @@ def test_kills_freezes_partitions_a_wrong_clock_and_a_join(tmp_path: Path) -> No
                     node.clock.offset = 0
             joiner = SiteNode("joiner", cluster.folder, None, sites, "a")
             joiner.settings["join.through"] = [cluster.nodes[0].address]
-            joiner.start("--set", "zone=a")
+            joiner.start("--zone", "a")
+            joiner.wait_for_log("staged to")
             plan = wait_for(lambda: json.loads(ring.run("ring plan --output json"))["plan"])
             cluster.nodes.append(joiner)
             ring.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']}")
