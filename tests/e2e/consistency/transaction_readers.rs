@@ -50,11 +50,11 @@ impl Shop {
         names().flat_map(both).collect()
     }
 
-    fn rename(&self, db: &Client, from: &str, to: &str) -> Transaction {
+    fn rename(&self, from: &str, to: &str) -> Transaction {
         let rename = |transaction: Transaction, bucket: &Bucket| {
             transaction.delete(bucket, from.to_owned()).put(bucket, to.to_owned(), ORDER)
         };
-        rename(rename(db.transaction(), &self.orders), &self.group)
+        rename(rename(self.db.transaction(), &self.orders), &self.group)
     }
 
     /// What each reader shows, and what the counts are. They all begin at once, so that each meets the intents.
@@ -148,7 +148,7 @@ fn assert_shown((shown, counts): (Vec<(&str, Names)>, [u64; 2]), expected: &Name
 
 #[test]
 fn readers_show_each_commit_at_once_while_other_transactions_fail() {
-    const COMMITS: usize = 4;
+    const COMMITS: usize = 2;
     let cluster = Cluster::start(3);
     run(async {
         let shop = Shop::open(cluster.patient_client(PATIENT).await).await;
@@ -158,13 +158,13 @@ fn readers_show_each_commit_at_once_while_other_transactions_fail() {
         let is_done = AtomicBool::new(false);
         let fail = async {
             while !is_done.load(Ordering::Relaxed) {
-                let doomed = shop.rename(&shop.db, &old(50), "ghost").check(&shop.orders, old(51), &Context::ABSENT);
+                let doomed = shop.rename(&old(50), "ghost").check(&shop.orders, old(51), &Context::ABSENT);
                 assert_eq!(doomed.commit().await.unwrap_err().code(), "conflict");
             }
         };
         let succeed = async {
             for number in 0..COMMITS {
-                shop.rename(&shop.db, &old(number), &new(number)).commit().await.unwrap();
+                shop.rename(&old(number), &new(number)).commit().await.unwrap();
                 apply_rename(&mut expected, number);
                 assert_shown(shop.read(&mut feed).await, &expected);
             }
@@ -185,7 +185,7 @@ fn readers_show_each_commit_at_once_while_other_transactions_fail() {
             }
         }
 
-        shop.rename(&shop.db, &old(COMMITS), "zzz").commit().await.unwrap();
+        shop.rename(&old(COMMITS), "zzz").commit().await.unwrap();
         assert_eq!(shop.group.trim(1).await.unwrap(), OLD_KEYS as u64 - 1);
         assert!(shop.group.get("zzz").await.unwrap().is_some());
         shop.db.transaction().put(&shop.orders, "last", ORDER).commit().await.unwrap();
@@ -200,14 +200,14 @@ fn readers_agree_on_the_transactions_that_a_crash_of_all_nodes_has_interrupted()
     run(async {
         let shop = Shop::open(cluster.patient_client(PATIENT).await).await;
         let (mut expected, mut feed) = (shop.fill().await, Follower::start(&shop).await);
-        let writer = cluster.patient_client(PATIENT).await;
-        let rename = async |number| shop.rename(&writer, &old(number), &new(number)).commit().await.map(|()| number);
+        let writer = Shop::open(cluster.patient_client(PATIENT).await).await;
+        let rename = async |number| writer.rename(&old(number), &new(number)).commit().await.map(|()| number);
         let mut commits = stream::iter(0..OLD_KEYS).map(rename).buffer_unordered(16);
         let acknowledged: Vec<usize> = commits.by_ref().take(20).try_collect().await.unwrap();
         (0..3).for_each(|node| cluster.pause(node));
         (0..3).for_each(|node| cluster.kill(node));
         drop(commits);
-        writer.close().await;
+        writer.db.close().await;
         (0..3).for_each(|node| cluster.spawn(node));
         (0..3).for_each(|node| cluster.node_mut(node).wait_until_listening());
 

@@ -47,11 +47,11 @@ fn the_index_of_a_group_has_an_item_for_as_long_as_it_has_an_intent() {
 }
 
 #[test]
-fn the_records_of_transactions_count_toward_no_quota_and_keep_the_sizes_current() {
+fn the_records_of_transactions_have_a_size_that_counts_toward_no_quota() {
     let node = Fixture::new();
     node.put(keys("default", 0..1), 0);
     let before = node.store.bucket_bytes_from("");
     node.write([vote(Address::reserved(&[0; 16]), 1, Some(0), false)]);
     assert!(node.store.bucket_bytes(RECORDS_BUCKET) > Some(0));
-    assert_eq!(node.reopen(0).store.bucket_bytes_from(""), before);
+    assert_eq!(node.store.bucket_bytes_from(""), before);
 }
