@@ -24,14 +24,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         | Bug::TxnReadIgnoresIntent
         | Bug::TxnWriteIgnoresIntent => {}
         Bug::TxnRecordUnstamped | Bug::TxnMissingRecordMeansFailed | Bug::TxnRecordExpiresEarly => {
-            // Records are stripped or reaped before a duplicate arrives, or before a key is used again.
+            // Records are reaped before a duplicate arrives, or before a key is used again.
             plan.reaping = Reaping { after_ms: Some(5_000), ..Reaping::OFF };
             (it.idempotent, it.step_faults, it.duplicate_ms) = (0, 500, 200_000);
             (plan.clients, plan.operations, plan.think_ms) = (2, 16, 15_000);
-            if bug == Bug::TxnMissingRecordMeansFailed {
-                plan.reaping = Reaping { after_ms: Some(600_000), nearly_full: Some(0), ..Reaping::OFF };
-            } else if bug == Bug::TxnRecordExpiresEarly {
-                (plan.keys, plan.operations, it.stall_ms, it.actions) = (20, 10, 20_000, PUTS);
+            if bug == Bug::TxnRecordExpiresEarly {
+                (plan.keys, plan.clients, plan.operations, it.stall_ms, it.actions) = (40, 4, 40, 50_000, PUTS);
             }
         }
         Bug::TxnFailureNotStored => (it.idempotent, it.actions) = (1_000, CHECKS),
@@ -39,8 +37,10 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::TxnCheckLeavesNoIntent => (it.actions, it.commits) = (CHECKS, 500),
         Bug::TxnReapIgnoresIntent => (plan.reaping, it.actions) = (eager_reaping, DELETES),
         Bug::TxnContextMatchesExpired => (plan.expiring, plan.think_ms, it.actions) = (1_000, 300, CHECKS),
-        Bug::TxnBoundIgnoresPending | Bug::TxnBreaksOthersBound | Bug::TxnSoldOutWhilePending => {
-            (it.actions, it.commits) = (INCREMENTS, 900);
+        Bug::TxnBoundIgnoresPending | Bug::TxnSoldOutWhilePending => (it.actions, it.commits) = (INCREMENTS, 900),
+        // It shows only if another key forces the increment whose bound is broken to come last.
+        Bug::TxnBreaksOthersBound => {
+            (plan.keys, plan.clients, plan.operations, it.actions, it.stall_ms) = (4, 6, 300, [0, 1, 0, 12], 400);
         }
         Bug::TxnSharesExpiredValue => (plan.expiring, it.actions) = (500, INCREMENTS),
         Bug::TxnBackupIgnoresSaved | Bug::TxnBackupNotInherited | Bug::TxnBackupSkipsLease => {

@@ -51,6 +51,7 @@ impl Plan {
         } else {
             (self.operations, self.think_ms) = (240, *random.pick(&[10, 100, 100, 400, 400, 2_000]));
         }
+        self.expiring = *random.pick(&[0, self.expiring, 600]);
         if self.replicas < 3 {
             // These faults spare the majorities of the run's keys, but know nothing of the records of transactions.
             self.faults.set(Fault::Wipe, 0);

@@ -130,7 +130,9 @@ impl World {
             .process
             .as_ref()
             .map_or((0, 0), |process| (process.coordinator.waiting(), process.coordinator.in_flight()));
-        if waiting > limits.operations_max || in_flight > limits.operations_max + limits.lingering_max {
+        // The steps that end transactions have a reserve.
+        let waiting_max = limits.operations_max + if self.has_transactions() { limits.operations_max / 4 } else { 0 };
+        if waiting > waiting_max || in_flight > waiting_max + limits.lingering_max {
             self.oracle.broken(Invariant::I12, || format!("n{node} holds {waiting} of {in_flight} operations"));
         }
     }
@@ -168,7 +170,8 @@ impl World {
         }
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);
-        let is_judged = !is_relayed && !pending.request.operation.action.is_transactional();
+        let Operation { address, action, .. } = &pending.request.operation;
+        let is_judged = !is_relayed && !action.is_transactional() && !address.is_reserved();
         if is_judged {
             self.note_for_watches(node, &pending.request, &reply);
         }

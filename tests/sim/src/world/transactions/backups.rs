@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use control::transactions::{self, Host, backups};
-use dynamo::operation::Outcome;
+use dynamo::{operation::Outcome, region_role::RegionRole};
 
 use super::host::TransactionHost;
 use crate::oracle::{
@@ -19,7 +19,7 @@ impl TransactionHost {
     pub(super) async fn back_up_every(&self, every_ms: u64) {
         let founders = self.0.world().plan.founders as u64;
         while self.pause(every_ms * founders).await {
-            if self.decides() {
+            if self.decides() && self.is_in_cluster() {
                 self.back_up().await;
             }
         }
@@ -56,6 +56,12 @@ impl TransactionHost {
             }
         }
         Some(exports)
+    }
+
+    /// A ring that is not linked to the other regions yet decides too, but has none of the run's keys.
+    fn is_in_cluster(&self) -> bool {
+        let world = self.0.world();
+        !world.is_region() || world.role(self.0.node) != RegionRole::STANDALONE
     }
 
     /// Returns whether faults still happen afterward.
