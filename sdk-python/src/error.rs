@@ -20,7 +20,7 @@ include!("generated/errors.rs");
 pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let (need, got) = error.need_and_got().unzip();
     let story = (
-        if error.failed_action().is_some() { "Condition" } else { error.kind() },
+        if error.failed_action().is_some() { CONFLICT.0 } else { error.kind() },
         error.to_string(),
         error.code(),
         error.message(),

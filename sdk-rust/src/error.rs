@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 
 use dynamo::{
     ident::NameError,
-    operation::{ErrorCode, Failure, Part, describe_uncertainty},
+    operation::{ErrorCode, Failure, Operation, describe_uncertainty},
 };
 
 use crate::found::Origin;
@@ -253,15 +253,22 @@ impl Error {
             ErrorCode::WrongCluster => (Self::Connection, "wrong_cluster"),
             ErrorCode::Conflict => (Self::Conflict, "conflict"),
         };
-        let failed_action = failure.failed_part();
         let mut details = Details::new(code, failure.retryable, failure.message);
-        details.0.failed_action = failed_action;
         details.0.maybe_applied = failure.maybe_applied;
-        if failed_action.is_none() {
-            (details.0.need, details.0.got) = (failure.need, failure.got);
-        }
+        (details.0.need, details.0.got) = (failure.need, failure.got);
         details.0.retry_after = Duration::from_millis(failure.retry_after_ms.into());
         kind(details)
+    }
+
+    /// Converts a node's error for an operation. The conflict of a commit names the action whose condition was false.
+    pub(crate) fn of_operation(failure: Failure, operation: &Operation) -> Self {
+        let parts = operation.action.parts();
+        let Some(index) = failure.failed_part().filter(|index| *index < parts.len()) else {
+            return Self::from_failure(failure);
+        };
+        let mut error = Self::from_failure(Failure { need: 0, got: 0, ..failure });
+        error.details_mut().0.failed_action = Some(index);
+        error.in_context(&Origin::of(&parts[index].address).to_string())
     }
 
     /// The error of a whole batch, if any of its operations failed: [`BatchError::error`](crate::BatchError::error).
@@ -306,14 +313,6 @@ impl Error {
     pub(crate) fn in_context(mut self, context: &str) -> Self {
         self.details_mut().0.message.insert_str(0, &format!("{context}: "));
         self
-    }
-
-    /// Names the key whose condition was false, if this is the conflict of a commit with these parts.
-    pub(crate) fn with_failed_key(self, parts: &[Part]) -> Self {
-        match self.failed_action().and_then(|index| parts.get(index)) {
-            Some(part) => self.in_context(&Origin::of(&part.address).to_string()),
-            None => self,
-        }
     }
 
     /// Adds the nodes that were tried without success.

@@ -103,6 +103,7 @@ export enum HeaderField {
 }
 
 export enum ErrorCode {
+    Condition = 'conflict',
     Decode = 'decode',
     ForkedClient = 'forked_client',
     Internal = 'internal',

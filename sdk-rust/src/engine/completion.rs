@@ -200,7 +200,9 @@ impl Engine {
         let (node, asked) = (entry.last.as_ref().map(name), entry.asked.iter().map(name).collect());
         let elapsed = now.saturating_duration_since(own.submission.started);
         let error = match &entry.last_error {
-            Some(AttemptError::Refused(failure)) if !sent_and_open => Error::from_failure(failure.clone()),
+            Some(AttemptError::Refused(failure)) if !sent_and_open => {
+                Error::of_operation(failure.clone(), &own.submission.operation)
+            }
             // An earlier error from a node is more informative than the last node's timeout or connection failure.
             _ if out_of_time && entry.refusal.is_some() => {
                 Error::from_failure(entry.refusal.as_deref().cloned().unwrap_or_else(misunderstood))
@@ -238,7 +240,6 @@ impl Engine {
         };
         let attempts = entry.sent.saturating_sub(entry.hedges).max(shares_attempt.into());
         let error = error.with_story(maybe_applied, node, attempts, elapsed).with_asked(asked);
-        let error = error.with_failed_key(own.submission.operation.action.parts());
         self.complete(now, ticket, Err(error));
     }
 

@@ -186,7 +186,8 @@ fn members(text: &str, kind: &str) -> BTreeSet<String> {
     let (mut inside, mut is_hidden, mut members) = (false, false, BTreeSet::new());
     for line in text.lines() {
         // What the crate's documentation hides is for the other clients and the command.
-        let was_hidden = std::mem::replace(&mut is_hidden, line.trim() == "#[doc(hidden)]");
+        let was_hidden = is_hidden;
+        is_hidden = line.trim() == "#[doc(hidden)]" || was_hidden && line.trim().starts_with("#[");
         if line == format!("impl {kind} {{") || line == format!("pub struct {kind} {{") {
             inside = true;
         } else if line.starts_with('}') {

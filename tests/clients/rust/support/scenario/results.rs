@@ -32,7 +32,7 @@ pub(crate) fn kind(error: &Error) -> &'static str {
 
 pub(crate) fn error(error: &Error) -> Value {
     let (need, got) = error.need_and_got().unzip();
-    json!({
+    let mut shown = json!({
         "is": "error",
         "kind": kind(error),
         "code": error.code(),
@@ -42,8 +42,11 @@ pub(crate) fn error(error: &Error) -> Value {
         "node": error.node(),
         "need": need,
         "got": got,
-        "index": error.failed_action(),
-    })
+    });
+    if let Some(index) = error.failed_action() {
+        shown["index"] = index.into();
+    }
+    shown
 }
 
 /// Runs the batch of a step, and converts its results or its error to JSON.
