@@ -242,7 +242,7 @@ class Scenario:
             options = {option: self._option(option, action) for option in ACTION_OPTIONS}
             given = {option: value for option, value in options.items() if value is not None}
             getattr(transaction, action["call"])(self._bucket_of(action, client), *arguments, **given)
-        await self._called(transaction.commit, consistency=step.get("level"), timeout=self._option("timeout", step))
+        await self._called(transaction.commit, level=step.get("level"), timeout=self._option("timeout", step))
         return pattern.Done("done")
 
     async def _query(self, index: Any, step: dict[str, Any], options: dict[str, Any]) -> Any:

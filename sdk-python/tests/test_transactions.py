@@ -86,7 +86,7 @@ def test_bad_input_is_refused_before_anything_is_sent(db: quorate.Client, cluste
     with pytest.raises(InvalidRequestError, match="at least one action"):
         transaction.commit()
     with pytest.raises(InvalidRequestError, match="quorum or each_quorum"):
-        transaction.put(strong, key, "v").commit(consistency="one")
+        transaction.put(strong, key, "v").commit(level="one")
     with pytest.raises(InvalidRequestError, match="a check needs a condition"):
         db.transaction().check(strong, key).commit()
     with quorate.connect(cluster.endpoints, lazy=True) as other, pytest.raises(InvalidRequestError, match="another"):

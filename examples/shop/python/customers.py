@@ -2,7 +2,7 @@
 
 import time
 
-from quorate import UNCHANGED, Client, codecs
+from quorate import UNCHANGED, Client, ConditionError, codecs
 
 
 class Customers:
@@ -52,7 +52,11 @@ class Customers:
         txn.put(orders, order, {"items": items, "status": "unpaid", "at": time.time()}, if_absent=True)
         for sku, line in lines.items():
             txn.delete(cart, sku, context=line.context).increment(self.stock, sku, -line.value, minimum=0)
-        txn.commit()
+        try:
+            txn.commit()
+        except ConditionError as error:
+            if error.index > 0:  # Otherwise a concurrent request has placed this order.
+                raise
         return True
 
     def pay(self, user: str, order: str) -> bool:

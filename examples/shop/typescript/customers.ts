@@ -1,5 +1,5 @@
 // Accounts, carts, stock and orders. They are in strong buckets, so one transaction can change several of them.
-import { type Client, UNCHANGED, codecs } from 'quorate';
+import { type Client, ConditionError, UNCHANGED, codecs } from 'quorate';
 
 type Order = { items: Record<string, number>; status: 'unpaid' | 'paid'; at: number };
 
@@ -48,7 +48,10 @@ export async function openCustomers(db: Client) {
         txn.delete(carts.group(user), key, { context: found.context });
         txn.increment(stock, key, -found.value, { minimum: 0 });
       }
-      await txn.commit();
+      await txn.commit().catch((error: unknown) => {
+        // If the order exists, a concurrent request has placed it.
+        if (!(error instanceof ConditionError && error.index === 0)) throw error;
+      });
       return true;
     },
     async pay(user: string, order: string): Promise<boolean> {

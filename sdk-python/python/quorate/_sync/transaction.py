@@ -96,18 +96,18 @@ class Transaction(Handle):
         return self._add("check", bucket, key, context=context, if_absent=absent)
 
     def commit(
-        self, *, timeout: Duration | None = None, consistency: Literal["quorum", "each_quorum"] | None = None
+        self, *, timeout: Duration | None = None, level: Literal["quorum", "each_quorum"] | None = None
     ) -> None:
         """Applies all actions at one instant at which all conditions hold, or raises `ConditionError` if one is false.
 
         After an error that is `maybe_applied`, the transaction takes effect wholly or not at all. Other errors have no
         effect. Calling this again repeats the transaction, which is harmless only with an idempotency key.
 
-        With `consistency="each_quorum"` it waits for every region, so that it stays whole if the primary one is lost.
+        With `level="each_quorum"` it waits for every region, so that it stays whole if the primary one is lost.
         It is not ordered among the client's concurrent calls on its keys.
         """
         try:
-            self._calls.commit(self._actions, self._idempotency_key, consistency, timeout)
+            self._calls.commit(self._actions, self._idempotency_key, level, timeout)
         except ConditionError as error:
             bucket, error.key = self._keys[error.index]
             error.bucket, error.group = bucket.name, bucket.group_name or None

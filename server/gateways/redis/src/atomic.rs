@@ -229,6 +229,10 @@ impl Round<'_> {
             Err(error) if error.code() == "unsupported" => {
                 Err(Stop::Unsupported("the cluster has no transactions until its upgrade is finalized".to_owned()))
             }
+            // Deletes must go on, because they free space.
+            Err(error) if error.code() == "storage_full" && stored.is_empty() => {
+                Err(Stop::Unsupported("the cluster has no space for its transaction".to_owned()))
+            }
             Err(error) => Err(Stop::Failed(error.into())),
         }
     }
