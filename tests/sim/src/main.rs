@@ -21,8 +21,10 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A panic is reported with its seed; its backtrace is suppressed.
-    std::panic::set_hook(Box::new(|_| {}));
+    // A panic is reported with its seed. Only a trace also shows where it happened.
+    if !options.is_trace {
+        std::panic::set_hook(Box::new(|_| {}));
+    }
     let is_well = match &options.task {
         Task::One(seed) => one(*seed, &options),
         Task::Many(seeds) => many(&campaign::run(seeds.clone(), &options), &options),

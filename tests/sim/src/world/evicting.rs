@@ -81,8 +81,9 @@ impl World {
         let (client, now) = (self.random.draw() | 1, hlc::clock_of(self.nodes[node].wall_ms(self.now_us)));
         let is_strong = self.newest().is_strong(&String::from_utf8_lossy(&operation.address.bucket));
         operation.action.set_op_id(if is_strong { OpId::stamped(client, now) } else { OpId { client, sequence: 1 } });
-        if strips_at(&operation.action).is_none() {
-            let key = self.oracle.number(&operation.address.store_key);
+        if let Some(key) = self.oracle.find(&operation.address.store_key)
+            && strips_at(&operation.action).is_none()
+        {
             if let Action::Delete { basis, seen_clock, .. } = &operation.action {
                 self.judge_eviction(node, key, basis, *seen_clock);
                 self.oracle.asked(&operation);
