@@ -80,6 +80,8 @@ const COUNTED: &[(&str, &str, &str)] = &[
     ("feed_entries", "quorate_feed_entries", "Keys sent to consumers of change feeds"),
     ("feed_gaps", "quorate_feed_gaps", "Feed requests for changes that the node's log no longer has"),
     ("index_reads", "quorate_index_reads", "Strong reads that the node made for its secondary indexes"),
+    ("transactions_restarted", "quorate_transactions_restarted", "Attempts of transactions that were begun again"),
+    ("transactions_recovered", "quorate_transactions_recovered", "Transactions finished in place of their coordinator"),
     ("writes_paced", "quorate_paced_writes", "Background writes delayed for other clients"),
     ("expired", "quorate_expired_operations", "Operations dropped because their deadline passed before they started"),
     ("late_attempts", "quorate_late_attempts", "Write attempts refused because their time limit had passed"),
