@@ -145,7 +145,7 @@ pub const EXPECTED: &[(Invariant, Bug, u64)] = &[
     (Invariant::I43, Bug::TxnBoundIgnoresPending, 0),
     (Invariant::I43, Bug::TxnBreaksOthersBound, 7),
     (Invariant::I43, Bug::TxnSoldOutWhilePending, 0),
-    (Invariant::I43, Bug::TxnSharesExpiredValue, 7),
+    (Invariant::I43, Bug::TxnSharesExpiredValue, 4),
     (Invariant::I44, Bug::TxnBackupIgnoresSaved, 0),
     (Invariant::I44, Bug::TxnBackupNotInherited, 4),
     (Invariant::I44, Bug::TxnBackupSkipsLease, 0),

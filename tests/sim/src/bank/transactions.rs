@@ -42,7 +42,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::TxnBreaksOthersBound => {
             (plan.keys, plan.clients, plan.operations, it.actions, it.stall_ms) = (4, 6, 300, [0, 1, 0, 12], 400);
         }
-        Bug::TxnSharesExpiredValue => (plan.expiring, it.actions) = (500, INCREMENTS),
+        Bug::TxnSharesExpiredValue => (plan.expiring, it.actions) = (500, [0, 0, 1, 5]),
         Bug::TxnBackupIgnoresSaved | Bug::TxnBackupNotInherited | Bug::TxnBackupSkipsLease => {
             (it.backup_every_ms, it.step_faults, it.actions) = (Some(300), 0, PUTS);
         }

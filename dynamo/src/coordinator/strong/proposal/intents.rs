@@ -101,6 +101,12 @@ impl Round {
             (Effect::Add { .. }, Effect::Add { .. }) if bug::is_on(Bug::TxnBoundIgnoresPending) => {
                 Some(self.admit_alone(asked))
             }
+            // A new number gets the expiry of the addition that is resolved first, which need not have committed first.
+            (Effect::Add { expires: theirs, .. }, Effect::Add { expires: own, .. })
+                if self.stored_bytes().is_none() && (*theirs, *own) != (0, 0) =>
+            {
+                None
+            }
             (Effect::Add { .. }, Effect::Add { .. }) => self.admit_shared(&asked.effect),
             _ => None,
         }

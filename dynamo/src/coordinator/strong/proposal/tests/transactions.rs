@@ -96,6 +96,17 @@ fn an_expired_value_is_not_shared_and_an_admitted_increment_keeps_its_base() {
 }
 
 #[test]
+fn increments_share_a_missing_key_only_if_none_of_them_would_give_it_a_ttl() {
+    let add = |number, expires| {
+        prepare(number, Expected::Anything, Effect::Add { by: 1, minimum: 0, maximum: i64::MAX, expires })
+    };
+    let shares = |mut value, first, second| verdicts(&mut value, RULES, &[add(1, first), add(2, second)])[1].is_some();
+    let soon = clock_of(WALL_MS + 1_000);
+    assert!(shares(Object::new(), 0, 0) && shares(number("3", 0), soon, soon));
+    assert!(!shares(Object::new(), 0, soon) && !shares(Object::new(), soon, 0) && !shares(Object::new(), soon, soon));
+}
+
+#[test]
 fn a_duplicated_prepare_is_not_applied_again() {
     assert_noticed(Bug::TxnResolveIgnoresToken, || {
         let mut value = number("0", 0);
