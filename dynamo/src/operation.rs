@@ -293,6 +293,9 @@ impl ErrorCode {
     }
 }
 
+/// The phrase by which messages say that a write is in doubt.
+pub const IN_DOUBT: &str = "the write may have been stored and may still appear";
+
 /// The phrases by which messages say that an attempt changed nothing.
 const DENIALS: [&str; 5] =
     ["nothing was written", "nothing was done here", "nothing was done", "nothing was sent", "nothing was stored"];

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pickle
 from collections.abc import Callable
 from typing import Any
@@ -57,6 +58,29 @@ def test_committing_again_repeats_a_transaction_unless_it_has_an_idempotency_key
         transaction.commit()
         transaction.commit()
     assert strong.get_value(key) == b"3"
+
+
+def test_a_repeat_reports_the_first_outcome_when_the_transaction_no_longer_fits(db: quorate.Client, key: str) -> None:
+    bucket = db.ensure_bucket("txn-quota", conflict_rule="strong", codec=codecs.json, max_bytes="100KB")
+
+    def order(idempotency_key: str, key: str, value: object) -> quorate.Transaction:
+        return db.transaction(idempotency_key=idempotency_key).put(bucket, key, value, if_absent=True)
+
+    tags = {"tags": list(range(300))}
+    order(f"{key} first", "order", tags).commit()
+    with pytest.raises(ConditionError):
+        order(f"{key} second", "order", tags).commit()
+    db.ensure_bucket("txn-quota", codec=codecs.json, indexes={"tags": ["tags"]})
+    with pytest.raises(quorate.StorageFullError):
+        for filler in range(1000):
+            order(f"{key} {filler}", str(filler), os.urandom(10_000).hex()).commit()
+
+    order(f"{key} first", "order", tags).commit()
+    with pytest.raises(ConditionError):
+        order(f"{key} second", "order", tags).commit()
+    with pytest.raises(quorate.QuorateError) as refused:
+        order(f"{key} third", "another", tags).commit()
+    assert not refused.value.maybe_applied and not bucket.exists("another")
 
 
 def test_a_false_condition_names_its_action(db: quorate.Client, key: str) -> None:

@@ -2,7 +2,8 @@
 
 use dynamo::{
     operation::{
-        Address, Answer, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, RecordStep, Reply, Step,
+        Address, Answer, Consistency, ErrorCode, Failure, IN_DOUBT, Operation, Outcome, Receipt, RecordStep, Reply,
+        Step,
     },
     tick::Tick,
     transaction::{RecordKey, Status},
@@ -88,7 +89,7 @@ pub(super) fn for_client(failure: Failure, what: &str) -> Failure {
         }
         ErrorCode::Unavailable if failure.maybe_applied => (failure.code, "too few of its owners are available"),
         _ => {
-            let message = format!("{what}: {}", failure.message).into();
+            let message = format!("{what}: {}", failure.message.replace(IN_DOUBT, "nothing was done")).into();
             return Failure { message, maybe_applied: false, owners: Vec::new(), ..failure };
         }
     };

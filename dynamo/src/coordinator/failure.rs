@@ -5,7 +5,7 @@ use alloc::format;
 
 use super::{route::Route, state::OperationState};
 use crate::{
-    operation::{ErrorCode, Failure},
+    operation::{ErrorCode, Failure, IN_DOUBT},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     replica::ReplicaReply,
 };
@@ -179,7 +179,7 @@ impl QuorumFailure<'_> {
         let applied = match self.maybe_applied {
             None => "",
             Some(false) => "nothing was written; ",
-            Some(true) => "the write may have been stored and may still appear; ",
+            Some(true) => &format!("{IN_DOUBT}; "),
         };
         let responses = match got < need {
             true => format!("{got} of {need} required responses"),
@@ -252,7 +252,7 @@ pub(super) fn layout_unavailable(state: &OperationState) -> Failure {
 fn stale(state: &OperationState, what: &str, advice: &str) -> Failure {
     let owners = state.route.nodes(state.route.owners());
     let maybe_applied = state.maybe_applied;
-    let done = if maybe_applied { "the write may have been stored and may still appear" } else { "nothing was done" };
+    let done = if maybe_applied { IN_DOUBT } else { "nothing was done" };
     Failure { owners, maybe_applied, ..Failure::new(ErrorCode::StaleView, format!("{what}; {done}. {advice}")) }
 }
 

@@ -127,6 +127,13 @@ impl Action {
         }
     }
 
+    /// Whether it is a commit with an idempotency key. Quotas and indexes refuse only its prepares, so that a repeat
+    /// learns the first outcome even if the transaction would no longer fit.
+    #[inline]
+    pub fn is_repeatable_commit(&self) -> bool {
+        matches!(self, Self::Commit { transaction, .. } if transaction.has_idempotency_key)
+    }
+
     /// Whether it is a commit, or a step of a transaction.
     #[inline]
     pub fn is_transactional(&self) -> bool {

@@ -96,6 +96,7 @@ impl Access {
         for operation in operations {
             let Ok(command) = operation else { continue };
             let refused = match command.action.is_transactional() {
+                true if command.action.is_repeatable_commit() => None,
                 true => command.action.parts().iter().find_map(|part| refusal(&part.as_operation())),
                 false => refusal(command),
             };

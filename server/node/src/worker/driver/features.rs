@@ -18,7 +18,9 @@ impl Driver {
             self.node.membership.check_enabled(feature)?;
             self.version.set(feature.since());
         }
-        self.node.membership.check_indexable(&operation)?;
+        if !operation.action.is_repeatable_commit() {
+            self.node.membership.check_indexable(&operation)?;
+        }
         Ok(operation)
     }
 }

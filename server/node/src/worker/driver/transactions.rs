@@ -54,7 +54,9 @@ impl Driver {
         let mut for_others = Vec::new();
         self.advance(|now, state, effects| {
             for (call, command, terms) in mem::take(&mut state.steps) {
-                for_others.push((self.step_operations(now, state, effects, (call, 0), [Ok(command)], terms), terms));
+                let mut step = [Ok(command)];
+                self.node.access.refuse_for_full_buckets(&mut step, &self.ring_snapshot(), &self.node.reaping);
+                for_others.push((self.step_operations(now, state, effects, (call, 0), step, terms), terms));
             }
         });
         for_others.into_iter().for_each(|(writes, terms)| self.send_to_proposers(writes, terms));
