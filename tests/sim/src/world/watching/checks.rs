@@ -344,8 +344,9 @@ impl World {
         let is_acknowledged = |clock| self.watches.acknowledged.contains_key(&(store_key, clock));
         let is_unseen =
             |clock| last.ballot == 0 && !is_acknowledged(clock) && !observed.delivered.contains(&(store_key, clock));
-        let has_expired =
-            last.expires > 0 && (stored.versions.is_empty() || stored.versions.iter().any(|it| it.is_stripped()));
+        // A step of a transaction on a reaped key stores a placeholder, which is no write.
+        let is_reaped = stored.versions.is_empty() || self.has_transactions() && stored.seen_value().context.is_empty();
+        let has_expired = last.expires > 0 && (is_reaped || stored.versions.iter().any(|it| it.is_stripped()));
         let is_known = |dot| stored.context.covers(dot) || self.reaped(key).covers(dot);
         let mut probed = observed.sources[&key].iter();
         let is_lost = match &last.lineage {
