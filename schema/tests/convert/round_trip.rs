@@ -8,8 +8,8 @@ use dynamo::{
     ident::{NodeId, OpId, StoreKey, idempotency::IdempotencyKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{
-        Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Receipt, Reply,
-        Sibling, Waiter,
+        Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Part, PartWrite,
+        Precondition, Receipt, Reply, Sibling, Transaction, Waiter,
     },
     replica::{MergeKind, ReplicaAction, ReplicaReply, ReplicaRequest},
 };
@@ -110,6 +110,36 @@ fn operation() -> impl Strategy<Value = Operation> {
             address: Address::new(Bytes::from(bucket), key),
             consistency: if matches!(action, Action::Touch { .. }) { Consistency::default() } else { consistency },
             action,
+        },
+    )
+}
+
+fn part() -> impl Strategy<Value = Part> {
+    let precondition =
+        prop_oneof![Just(Precondition::None), Just(Precondition::Absent), bytes(1..60).prop_map(Precondition::Context)];
+    let ttl_ms = || 0..1_u64 << 40;
+    let write = prop_oneof![
+        Just(PartWrite::Nothing),
+        Just(PartWrite::Delete),
+        (bytes(0..300), ttl_ms()).prop_map(|(value, ttl_ms)| PartWrite::Put { value, ttl_ms }),
+        (any::<(i64, i64, i64)>(), ttl_ms()).prop_map(|((by, minimum, maximum), ttl_ms)| PartWrite::Increment {
+            by,
+            minimum,
+            maximum,
+            ttl_ms
+        }),
+    ];
+    ("[a-z]{1,20}", bytes(1..100), precondition, write).prop_map(|(bucket, key, precondition, write)| Part {
+        address: Address::new(Bytes::from(bucket), key),
+        precondition,
+        write,
+    })
+}
+
+fn commit() -> impl Strategy<Value = Operation> {
+    (vec(part(), 1..6), any::<(bool, [u8; 16])>(), consistency()).prop_map(
+        |(parts, (has_idempotency_key, record), consistency)| {
+            Transaction { parts, has_idempotency_key }.into_operation(record, consistency)
         },
     )
 }
@@ -240,7 +270,7 @@ fn message() -> Builder<HeapAllocator> {
 
 proptest! {
     #[test]
-    fn operations_survive_the_wire(operations in vec(operation(), 0..40)) {
+    fn operations_survive_the_wire(operations in vec(prop_oneof![9 => operation(), 1 => commit()], 0..40)) {
         let mut message = message();
         let mut request: kv_capnp::execute_request::Builder<'_> = message.init_root();
         convert::encode_operations(request.reborrow().init_operations(operations.len() as u32), &operations);
@@ -263,6 +293,7 @@ proptest! {
             // They have no calls of their own.
             kv_capnp::operation::BoundedIncrement(_) | kv_capnp::operation::Idempotent(_) => return Ok(()),
             kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => return Ok(()),
+            kv_capnp::operation::Commit(_) | kv_capnp::operation::Step(_) => return Ok(()),
         };
         prop_assert_eq!(decoded, Ok(Command { operation, attempt }));
     }

@@ -11,7 +11,7 @@ use crate::{
     operation::{Address, Answer, ErrorCode, RecordStep, Step},
     record,
     transaction::{
-        AttemptId, Commit, State, Status, Terms,
+        AttemptId, Commit, State, Terms,
         backups::{BackupList, Exclusions, ListChange},
     },
     version::{Object, pending::Effect},
@@ -178,8 +178,8 @@ fn a_record_decides_each_attempt_once_and_keeps_its_outcome() {
     let mut ask = |rules, asked: RecordStep| {
         let change = Change { op_id: OpId::stamped(1, NOW), ..step(Step::Record(asked)) };
         match run(&mut value, rules, &[change]).remove(0) {
-            Some(Decision::Answered(answer)) if let Answer::Status(Some(Status { number, state, .. })) = *answer => {
-                (number, state)
+            Some(Decision::Answered(ref answer)) if let Answer::Status(Some(status)) = &**answer => {
+                (status.number, status.state.clone())
             }
             other => panic!("{other:?}"),
         }
