@@ -117,7 +117,7 @@ exemptions! {
         manual: "Losing a region loses the writes that it had not sent yet.";
     LostPrimary: Choice,
         reason: "Otherwise every strong write would wait for other regions. The oracle forgets all earlier results.",
-        manual: "Losing the primary region can roll back strong keys.";
+        manual: "Losing the primary region can roll back strong keys, and split a transaction.";
 
     SessionMinority: Choice,
         reason: "Telling a lost or moving copy from a reaped key would mean keeping something of every deleted key.",

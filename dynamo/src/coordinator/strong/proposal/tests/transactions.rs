@@ -84,7 +84,7 @@ fn an_increment_is_admitted_if_all_bounds_hold_in_every_outcome_and_fails_if_its
 fn an_expired_value_is_not_shared_and_an_admitted_increment_keeps_its_base() {
     assert_noticed(Bug::TxnSharesExpiredValue, || {
         let mut value = number("3", clock_of(WALL_MS + 1_000));
-        run(&mut value, RULES, &[add(1, -1, 0)]);
+        run(&mut value, RULES, &[add(1, -1, i64::MIN)]);
         assert_eq!(verdicts(&mut value, LATER, &[add(2, 1, i64::MIN)]), [None]);
         let resolve = commit(&value, 1, Exclusions::default());
         run(&mut value, LATER, &[resolve, add(2, 1, 0)]);
