@@ -3,3 +3,4 @@
 mod directories;
 mod frozen;
 mod schema;
+mod transactions;
