@@ -378,6 +378,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
                 // Any user may check for properties that a bucket already has.
                 "/v1/buckets/{bucket}" => r#"{"conflict_rule": "strong"}"#,
                 "/v1/batch" => r#"{"op": "get", "bucket": "b", "key": "k"}"#,
+                "/v1/transactions" => r#"[{"op": "delete", "bucket": "b", "key": "k"}]"#,
                 path if path.contains("/touch/") || path.contains("/expire/") || path.contains("/increment/") => "",
                 _ => "{}",
             };
