@@ -366,7 +366,9 @@ impl Simulation {
         // An operator's run ends when an audit has only released pins, even if more exceed a sweep's limit.
         // Unlike a real node, a simulated one does not retry the reaper's operations that exceed its coordinator's limit.
         let at_once = if self.plan.is_strong { self.plan.limits.operations_max } else { self.plan.reaping.listed_max };
-        let repeats = self.plan.keys / at_once + usize::from(self.plan.is_strong);
+        // The records of transactions count toward that limit too.
+        let stored = self.nodes.iter().map(|node| node.disk.records.len()).max().filter(|_| self.has_transactions());
+        let repeats = self.plan.keys.max(stored.unwrap_or(0)) / at_once + usize::from(self.plan.is_strong);
         let is_due = |world: &Self, key: usize| {
             let record = |owner: &usize| world.nodes[*owner].disk.records.get(&world.oracle.address(key).store_key);
             world.oracle.owners(key).iter().filter_map(record).any(|it| world.oracle.is_dead(key, it, wall_ms))

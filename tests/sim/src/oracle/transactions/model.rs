@@ -64,6 +64,8 @@ pub(super) struct Model {
     backups: Vec<(u64, Vec<View>)>,
     /// By how much a value may expire early or late.
     slack_ms: u64,
+    /// The key to which the events are limited. A backup ends with its export.
+    only: Option<KeyNumber>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -83,7 +85,15 @@ enum View {
 
 impl Model {
     pub(super) fn new(keys: usize, slack_ms: u64) -> Self {
-        Self { values: vec![None; keys], backups: Vec::new(), slack_ms }
+        Self { values: vec![None; keys], backups: Vec::new(), slack_ms, only: None }
+    }
+
+    pub(super) fn only_on(&self, key: KeyNumber) -> Self {
+        self.with(|it| it.only = Some(key))
+    }
+
+    pub(super) fn keys(&self) -> usize {
+        self.values.len()
     }
 
     /// The states that an event can lead to. There is none if it can't have had its result in this one.
@@ -138,7 +148,9 @@ impl Model {
         self.readings(value, event).chain([value]).find(|value| value.map(|it| it.number) == found)?;
         Some(self.with(|it| {
             it.backups[at].1[key] = View::Exported(value);
-            it.backups.retain(|(_, views)| !views.iter().all(|view| matches!(view, View::Exported(_))));
+            if self.only.is_some() || it.backups[at].1.iter().all(|view| matches!(view, View::Exported(_))) {
+                it.backups.remove(at);
+            }
         }))
     }
 
@@ -185,6 +197,19 @@ impl Event {
             Kind::BeginBackup(_) => false,
             Kind::Export { key: exported, .. } => *exported == key,
         }
+    }
+
+    /// Its part in the history of one key.
+    pub(super) fn only_on(&self, key: KeyNumber) -> Option<Self> {
+        let mut event = (self.uses(key) || matches!(self.kind, Kind::BeginBackup(_))).then(|| self.clone())?;
+        if let Kind::Commit { changes, .. } = &mut event.kind {
+            changes.retain(|change| change.key == key);
+        }
+        Some(event)
+    }
+
+    pub(super) fn is_delete(&self) -> bool {
+        matches!(self.kind, Kind::Single(Change { write: Write::Delete, .. }))
     }
 
     /// Whether it leaves every state as it is.

@@ -19,6 +19,8 @@ struct Search<'e> {
     /// For each position, the sets of optional writes with which it was reached. A superset leads no further.
     visited: HashMap<Position, Vec<u128>>,
     furthest: Option<Position>,
+    /// The optional writes in the order that was found.
+    placed: u128,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,8 +34,21 @@ struct Position {
     focus: Option<KeyNumber>,
 }
 
+/// The writes in doubt multiply the states of all keys. So each key is searched alone first, which shows the few that
+/// have happened. Other keys may need any of the deletes, which look alike.
 pub(super) fn run(model: Model, all: &[Event]) -> Result<(), String> {
-    let mut search = Search { events: Vec::new(), optional: Vec::new(), visited: HashMap::new(), furthest: None };
+    let mut likely: Vec<Event> = all.iter().filter(|it| it.ended != Moment::NEVER || it.is_delete()).cloned().collect();
+    for key in 0..model.keys() {
+        let events: Vec<Event> = all.iter().filter_map(|event| event.only_on(key)).collect();
+        likely.extend(order(model.only_on(key), &events)?.into_iter().filter(|write| !write.is_delete()));
+    }
+    order(model.clone(), &likely).or_else(|_| order(model, all)).map(drop)
+}
+
+/// Returns the optional writes that have a place in the order.
+fn order(model: Model, all: &[Event]) -> Result<Vec<Event>, String> {
+    let mut search =
+        Search { events: Vec::new(), optional: Vec::new(), visited: HashMap::new(), furthest: None, placed: 0 };
     for event in all {
         match &event.kind {
             Kind::Single(change) if event.ended == Moment::NEVER => search.optional.push((change.key, event)),
@@ -42,7 +57,8 @@ pub(super) fn run(model: Model, all: &[Event]) -> Result<(), String> {
     }
     search.events.sort_by_key(|event| event.began);
     if search.completes(Position { begun: 0, open: Vec::new(), model, focus: None }, 0) {
-        return Ok(());
+        let placed = search.optional.iter().enumerate().filter(|(bit, _)| search.placed & 1 << bit != 0);
+        return Ok(placed.map(|(_, (_, write))| (*write).clone()).collect());
     }
     let Position { open, model, .. } = search.furthest.expect("the first position was visited");
     let open: Vec<String> = open.iter().map(|at| search.events[*at].to_string()).collect();
@@ -53,7 +69,10 @@ pub(super) fn run(model: Model, all: &[Event]) -> Result<(), String> {
 impl Search<'_> {
     /// Whether the remaining events have an order. `used` has a bit for each optional write that has a place.
     fn completes(&mut self, mut position: Position, used: u128) -> bool {
-        let Some(first_end) = self.begin_events(&mut position) else { return true };
+        let Some(first_end) = self.begin_events(&mut position) else {
+            self.placed = used;
+            return true;
+        };
         if !self.visit(&position, used) {
             return false;
         }

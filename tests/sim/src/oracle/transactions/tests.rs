@@ -81,6 +81,12 @@ fn a_backup_holds_a_transaction_wholly_or_not_at_all() {
 }
 
 #[test]
+fn a_backup_that_has_ended_excludes_nothing() {
+    let later = (commit(&[put(0, 1), put(1, 2)], &[]), 6, 7);
+    assert!(fits(&[(Kind::BeginBackup(BACKUP), 1, 1), (export(0, None), 2, 3), (export(1, None), 4, 5), later]));
+}
+
+#[test]
 fn a_backup_holds_what_its_transactions_relied_on() {
     assert!(!fits(&[
         (Kind::BeginBackup(BACKUP), 1, 1),
