@@ -19,7 +19,7 @@ use bytes::Bytes;
 use dynamo::{
     coordinator::{RequestId, TransactionWork},
     ident::StoreKey,
-    layout::Layout,
+    layout::{Layout, NodeIndex},
     operation::{Failure, Operation, Reply},
     reap::Filter,
     tick::Tick,
@@ -34,6 +34,8 @@ pub trait Host: Clone + 'static {
     fn wall_ms(&self) -> u64;
     fn random(&self) -> u64;
     fn layout(&self) -> Arc<Layout>;
+    /// This node's place in the layout, if it has one.
+    fn me(&self) -> Option<NodeIndex>;
     /// Whether the cluster's version has transactions, and this region decides strong keys.
     fn decides(&self) -> bool;
     async fn sleep(&self, ms: u64);

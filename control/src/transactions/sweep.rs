@@ -56,8 +56,11 @@ async fn search(host: &impl Host, purpose: Purpose, visit: impl AsyncFn(&[StoreK
     let (mut after, mut searched_ms) = (None, 0);
     loop {
         let began = host.now();
-        let Ok((keys, next)) = host.select(&filter, after).await else { return searched_ms };
+        let Ok((mut keys, next)) = host.select(&filter, after).await else { return searched_ms };
         searched_ms += host.now().since(began);
+        // No round updates a former owner's copy, so it would look unfinished forever.
+        let (layout, me) = (host.layout(), host.me());
+        keys.retain(|key| layout.owners(layout.partition(&key.id())).any(|owner| Some(owner) == me));
         for keys in keys.chunks(KEYS_IN_FLIGHT) {
             visit(keys).await;
         }

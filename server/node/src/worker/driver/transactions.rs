@@ -17,7 +17,7 @@ use dynamo::{
     command::Command,
     coordinator::TransactionWork,
     ident::StoreKey,
-    layout::{Layout, View},
+    layout::{Layout, NodeIndex, View},
     operation::{Action, ErrorCode, Failure, Operation, Reply, Step},
     reap::Filter,
     replica::ReplicaReply,
@@ -82,6 +82,10 @@ impl Host for TransactionHost {
 
     fn layout(&self) -> Arc<Layout> {
         self.0.node.membership.layout()
+    }
+
+    fn me(&self) -> Option<NodeIndex> {
+        self.0.node.membership.me()
     }
 
     fn decides(&self) -> bool {

@@ -11,7 +11,7 @@ use control::{
 use dynamo::{
     coordinator::TransactionWork,
     ident::StoreKey,
-    layout::Layout,
+    layout::{Layout, NodeIndex},
     operation::{Action, Answer, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Step},
     reap::Filter,
     tick::Tick,
@@ -149,6 +149,10 @@ impl Host for TransactionHost {
 
     fn layout(&self) -> Arc<Layout> {
         self.0.layout()
+    }
+
+    fn me(&self) -> Option<NodeIndex> {
+        self.0.members().me
     }
 
     fn decides(&self) -> bool {
