@@ -1,7 +1,7 @@
 //! Searches for an order of events that respects real time, and in which the [`Model`] gives their results. This is the
 //! depth-first search of Wing and Gong, with Lowe's cache of the states that lead nowhere.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::{
     KeyNumber, Moment,
@@ -30,8 +30,8 @@ struct Position {
     /// Those of them that have no place in the order yet, by their ends.
     open: Vec<usize>,
     model: Model,
-    /// The key that an optional write has just changed. The next event must use it, or that write could come later.
-    focus: Option<KeyNumber>,
+    /// The keys that optional writes have just changed. The next event must use them, or those writes could come later.
+    focus: BTreeSet<KeyNumber>,
 }
 
 /// The writes in doubt multiply the states of all keys. So each key is searched alone first, which shows the few that
@@ -56,7 +56,7 @@ fn order(model: Model, all: &[Event]) -> Result<Vec<Event>, String> {
         }
     }
     search.events.sort_by_key(|event| event.began);
-    if search.completes(Position { begun: 0, open: Vec::new(), model, focus: None }, 0) {
+    if search.completes(Position { begun: 0, open: Vec::new(), model, focus: BTreeSet::new() }, 0) {
         let placed = search.optional.iter().enumerate().filter(|(bit, _)| search.placed & 1 << bit != 0);
         return Ok(placed.map(|(_, (_, write))| (*write).clone()).collect());
     }
@@ -76,10 +76,9 @@ impl Search<'_> {
         if !self.visit(&position, used) {
             return false;
         }
-        let is_in_focus = |key| position.focus.is_none_or(|focus| focus == key);
         let candidates: Vec<(usize, &Event)> = (position.open.iter())
             .map(|at| (*at, self.events[*at]))
-            .filter(|(_, event)| position.focus.is_none_or(|key| event.uses(key)))
+            .filter(|(_, event)| position.focus.iter().all(|key| event.uses(*key)))
             .collect();
         // A read that fits now can't fit better later.
         if let Some((at, _)) = candidates.iter().find(|(_, it)| it.is_read() && !position.model.after(it).is_empty()) {
@@ -92,9 +91,9 @@ impl Search<'_> {
         }
         (0..self.optional.len()).filter(|bit| used & 1 << bit == 0).any(|bit| {
             let (key, write) = self.optional[bit];
-            let next = |model| Position { model, focus: Some(key), ..position.clone() };
+            let next = |model| Position { model, focus: &position.focus | &BTreeSet::from([key]), ..position.clone() };
             write.began < first_end
-                && is_in_focus(key)
+                && candidates.iter().any(|(_, event)| event.uses(key))
                 && position.model.after(write).into_iter().any(|model| self.completes(next(model), used | 1 << bit))
         })
     }
@@ -130,6 +129,6 @@ impl Search<'_> {
 impl Position {
     fn without(&self, event: usize, model: Model) -> Self {
         let open = self.open.iter().copied().filter(|at| *at != event).collect();
-        Self { begun: self.begun, open, model, focus: None }
+        Self { begun: self.begun, open, model, focus: BTreeSet::new() }
     }
 }

@@ -65,6 +65,12 @@ fn a_write_in_doubt_happens_at_most_once() {
 }
 
 #[test]
+fn a_commit_can_depend_on_writes_in_doubt_to_several_keys() {
+    let both = commit(&[check(0, Some(1)), check(1, Some(2))], &[]);
+    assert!(fits(&[(Kind::Single(put(0, 1)), 1, NEVER), (Kind::Single(put(1, 2)), 2, NEVER), (both, 3, 4)]));
+}
+
+#[test]
 fn a_value_lives_as_long_as_its_ttl() {
     let put = Kind::Single(Change { write: Write::Put { number: 1, ttl_ms: 10 }, ..put(0, 1) });
     let finds = |found, at| fits(&[(put.clone(), 1, 2), (get(0, found), at, at + 1)]);
