@@ -71,9 +71,10 @@ def test_a_repeat_reports_the_first_outcome_when_the_transaction_no_longer_fits(
     with pytest.raises(ConditionError):
         order(f"{key} second", "order", tags).commit()
     db.ensure_bucket("txn-quota", codec=codecs.json, indexes={"tags": ["tags"]})
-    with pytest.raises(quorate.StorageFullError):
+    with pytest.raises(quorate.QuorateError) as full:
         for filler in range(1000):
             order(f"{key} {filler}", str(filler), os.urandom(10_000).hex()).commit()
+    assert full.value.code == "storage_full"
 
     order(f"{key} first", "order", tags).commit()
     with pytest.raises(ConditionError):
