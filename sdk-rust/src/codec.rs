@@ -23,7 +23,7 @@ use std::{any::type_name, fmt, marker::PhantomData};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Bucket, Delete, Error, Found, IntoBytes, Merged, Put, Stored, Updated, found::Origin};
+use crate::{Bucket, Delete, Error, Found, IntoBytes, Merged, Put, Stored, Updated, error::Origin};
 
 // For the language bindings, whose codecs are not `Codec`s.
 #[doc(hidden)]

@@ -3,12 +3,11 @@
 
 use std::{fmt, time::Duration};
 
+use bytes::Bytes;
 use dynamo::{
-    ident::NameError,
-    operation::{ErrorCode, Failure, Operation, describe_uncertainty},
+    ident::{KeyName, NameError},
+    operation::{Address, ErrorCode, Failure, Operation, describe_uncertainty},
 };
-
-use crate::found::Origin;
 
 /// The error type for all operations. Match on the variant and use the methods for details; message text may change
 /// between releases.
@@ -70,6 +69,27 @@ struct Fields {
     got: u8,
     failed_action: Option<usize>,
     retry_after: Duration,
+}
+
+/// The bucket and key that an error message names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) bucket: Bytes,
+    pub(crate) key: Bytes,
+}
+
+impl Origin {
+    pub(crate) fn of(address: &Address) -> Self {
+        Self { bucket: address.bucket.clone(), key: address.key.clone() }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let KeyName { bucket, group, key } = KeyName::of(str::from_utf8(&self.bucket).unwrap_or_default(), &self.key);
+        let group = group.map_or_else(String::new, |group| format!("group {:?} of ", String::from_utf8_lossy(group)));
+        write!(formatter, "key {:?} in {group}bucket {bucket}", String::from_utf8_lossy(key))
+    }
 }
 
 impl Error {

@@ -1,17 +1,14 @@
 //! The result types of reads and writes: the values found, their causal context, and which nodes responded.
 
-use std::{
-    fmt,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    operation::{Address, Outcome, Receipt, Reply, Sibling},
+    operation::{Outcome, Receipt, Reply, Sibling},
 };
 
-use crate::{Context, Error, KeyName};
+use crate::{Context, Error, error::Origin};
 
 /// The live values of a key. Concurrent versions with identical bytes count as one value.
 ///
@@ -24,27 +21,6 @@ pub struct Found {
     receipt: Receipt,
     /// The bucket and key, for decoding errors; `None` in answers to language bindings.
     origin: Option<Origin>,
-}
-
-/// The bucket and key that an error message names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
-    pub(crate) bucket: Bytes,
-    pub(crate) key: Bytes,
-}
-
-impl Origin {
-    pub(crate) fn of(address: &Address) -> Self {
-        Self { bucket: address.bucket.clone(), key: address.key.clone() }
-    }
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let KeyName { bucket, group, key } = KeyName::of(str::from_utf8(&self.bucket).unwrap_or_default(), &self.key);
-        let group = group.map_or_else(String::new, |group| format!("group {:?} of ", String::from_utf8_lossy(group)));
-        write!(formatter, "key {:?} in {group}bucket {bucket}", String::from_utf8_lossy(key))
-    }
 }
 
 /// The result of reading a key that has no live value.

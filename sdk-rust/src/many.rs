@@ -18,7 +18,7 @@ use dynamo::{
 };
 use tokio::sync::oneshot;
 
-use crate::{Error, Found, deadline::Until, found::Origin};
+use crate::{Error, Found, deadline::Until, error::Origin};
 use running::{BatchOptions, Receiver, Replies, RunningBatch};
 
 /// A batch of operations. Resolves to one value per operation, in input order, or to a [`BatchError`] if any fails.

@@ -25,7 +25,7 @@ use crate::{
     Completer, Context, Error, Found, Lookup, Stored,
     deadline::Until,
     driver::{KeyGuard, Lease},
-    found::Origin,
+    error::Origin,
     handle::Handle,
     submission::Order,
     trace::Trace,

@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{FeedChange, FeedEvent};
-use crate::{Bucket, Error, Lookup, driver::Driver, found::Origin};
+use crate::{Bucket, Error, Lookup, driver::Driver, error::Origin};
 
 /// Maximum number of events per batch. They share one resume token, so a consumer may see them all again after a crash.
 const BATCH_EVENTS_MAX: usize = 256;

@@ -11,7 +11,7 @@ use dynamo::{
 };
 
 use super::Scanned;
-use crate::{Bucket, Error, Found, Lookup, found::Origin};
+use crate::{Bucket, Error, Found, Lookup, error::Origin};
 
 pub(crate) struct ListingReader {
     pub(crate) bucket: Bucket,

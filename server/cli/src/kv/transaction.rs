@@ -7,12 +7,11 @@ use clap::{
     Args,
     builder::{EnumValueParser, NonEmptyStringValueParser, TypedValueParser},
 };
-use quorate::{Error, Transaction as Builder};
 use serde_json::json;
 
 use crate::{
     arguments::{Cluster, LevelName},
-    client,
+    client::{self, Error},
     encoding::{self, key_cell},
     exit::{CommandError, Exit},
     output::{self, Output},
@@ -58,7 +57,7 @@ impl Transaction {
             .map_err(|failure| CommandError::usage(failure.message).next("quorate help kv transaction"))?;
         client::with_connection(&self.cluster, async |connection| {
             let transaction = actions.transaction(connection, None)?;
-            let transaction = self.idempotency_key.clone().into_iter().fold(transaction, Builder::idempotency_key);
+            let transaction = self.idempotency_key.iter().fold(transaction, |it, key| it.idempotency_key(key.clone()));
             let is_each_quorum = self.level == Some(LevelName::EachQuorum);
             let transaction = if is_each_quorum { transaction.each_quorum() } else { transaction };
             match transaction.commit().await {
