@@ -180,15 +180,13 @@ fn a_copy_of_a_cluster_is_one_of_its_own() {
     assert_eq!(Dev::start_in(&copy, 1).run(&["kv", "get", "key"]).expect(0).out, b"copy again");
 }
 
-/// The first port of a range of free ports of the given length.
+/// The first port of a range of free ports of the given length. They lie between those of other tests and the ephemeral
+/// ones, which any connection could take. Each process begins its search elsewhere.
 fn free_ports_in_a_row(count: u16) -> u16 {
-    loop {
-        let first = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = first.local_addr().unwrap().port();
-        if (port + 1..port + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return port;
-        }
-    }
+    let rows = (32_000..32_768 - count).step_by(count.into());
+    let (length, is_free) = (rows.len(), |port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    let mut rows = rows.cycle().skip(std::process::id() as usize % length).take(length);
+    rows.find(|first| (*first..first + count).all(is_free)).expect("some ports are free")
 }
 
 #[test]
