@@ -193,7 +193,10 @@ impl World {
         if self.nodes[node].ring.layout(epoch).is_some() {
             return self.follow(node);
         }
-        let epoch = epoch.min(self.nodes[node].ring.epoch() + 1);
+        // A ring has no gaps, so the server fetches layouts one by one in either direction.
+        let ring = &self.nodes[node].ring;
+        let oldest = ring.layouts().next().map_or(1, |layout| layout.epoch);
+        let epoch = epoch.clamp(oldest.saturating_sub(1), ring.epoch() + 1);
         let others: Vec<usize> =
             (0..self.plan.nodes).filter(|other| *other != node && !self.nodes[*other].is_away()).collect();
         if !others.is_empty() {
