@@ -49,6 +49,11 @@ impl Oracle {
         }
     }
 
+    fn is_duplicate_of(&self, key: KeyNumber, dot: usize, others: &Dots) -> bool {
+        let written = &self.ops[self.keys[key].minted[dot].op];
+        written.entitled != Entitled::State && others.meets(&written.dots)
+    }
+
     /// Judges the mint of a write that replaces `removes` on a replica that knows the dots `known`.
     pub(super) fn check_condition(&mut self, op: OpNumber, write: &Write, known: &Dots, removes: &Dots) {
         let has_failed_over =
@@ -58,7 +63,9 @@ impl Oracle {
         }
         let (key, truth) = (self.ops[op].key, &self.keys[self.ops[op].key]);
         let standing = self.expected(key, known).must;
-        let unread = standing.iter().find(|dot| !removes.contains(*dot) && !truth.collapsed.contains(*dot));
+        // A write that was minted twice is read if either of its versions is.
+        let is_read = |dot| removes.contains(dot) || self.is_duplicate_of(key, dot, removes);
+        let unread = standing.iter().find(|dot| !is_read(*dot) && !truth.collapsed.contains(*dot));
         if let Some(dot) = unread {
             let (text, unread) = (self.text(op), self.text(truth.minted[dot].op));
             self.broken(Invariant::I41, || {
