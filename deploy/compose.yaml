@@ -7,7 +7,7 @@
 name: quorate
 
 x-node: &node
-  image: localhost/quorate:0.4.0
+  image: localhost/quorate:0.5.0
   pull_policy: never
   restart: unless-stopped
   # Longer than http.leave_ms plus deadlines.drain_ms.
