@@ -280,6 +280,11 @@ fn the_regions_and_backups_of_format_7_are_complete() {
     check_sample(7);
 }
 
+#[test]
+fn the_indexes_transactions_and_backups_of_format_8_are_complete() {
+    check_sample(8);
+}
+
 /// Runs a sample's Python tests.
 fn check_sample(format: u8) {
     let Some(python) = languages::python(&format!("the data of format {format}")) else { return };

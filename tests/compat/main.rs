@@ -2,5 +2,7 @@
 
 mod directories;
 mod frozen;
+mod indexes;
+mod replication;
 mod schema;
 mod transactions;

@@ -1,8 +1,9 @@
-"""Checks that the samples of formats 6 and 7 share. The working directory is the unpacked sample.
+"""Checks that the samples of formats 6 and 7 share, and helpers for later ones.
 
-The regions `eu` (e1 to e5) and `us` (u1 to u3) were killed with entries in their journals, undelivered hints, and
-writes that the other had not seen. The `expected` files come from a model of the writes; keys and plain values are
-hexadecimal. `facts.json` has the users, and tokens that the release returned.
+The working directory is the unpacked sample. In those two, the regions `eu` (e1 to e5) and `us` (u1 to u3) were killed
+with entries in their journals, undelivered hints, and writes that the other had not seen. The `expected` files come
+from a model of the writes; keys and plain values are hexadecimal. `facts.json` has the users, and tokens that the
+release returned.
 """
 
 import json
