@@ -20,8 +20,10 @@ from checker import (
     COLLECTIONS,
     COUNTERS,
     HTTP_TIMEOUT_SECONDS,
+    INDEXED,
     LAST_WRITER_WINS,
     LOCK_TTL_SECONDS,
+    PAIR,
     REGISTERS,
     SEQUENCES,
     SESSION_TTL_SECONDS,
@@ -35,8 +37,10 @@ from region_clusters import Region, wait_for
 HERE = Path(__file__).parent
 SCALE = float(os.environ.get("QUORATE_PROOF", "0.1"))
 KINDS = REGISTERS + COLLECTIONS + COUNTERS + SEQUENCES
-HTTP_KINDS = (*REGISTERS, "set", "map", "counter", "ticket")
-REDIS_KINDS = ("strong", "ticket")
+# These need cluster version 5, and `add_indexes`.
+ALL_KINDS = (*KINDS, *INDEXED, PAIR)
+HTTP_KINDS = (*REGISTERS, *INDEXED, PAIR, "set", "map", "counter", "ticket")
+REDIS_KINDS = ("strong", "ticket", PAIR)
 # Timeouts for loads in which no call may fail, even on a busy machine.
 PATIENT = "timeout=60s&attempt_timeout=10s&connect_timeout=30s"
 
@@ -86,6 +90,11 @@ class Application:
         value = number if op in ("put", "update", "add") else None
         request = {"id": number, "kind": kind, "key": key, "op": op, "level": level, "value": str(value)}
         request["text"] = f"{value} " + "compressible text " * (200 if kind == "cache" else 20)
+        if kind in INDEXED:
+            request["text"] = json.dumps({"number": value, "key": key})
+            # A secondary region can't query a strong bucket.
+            if op == "get" and (kind, self.region) != ("order", "us"):
+                request["op"] = "query"
         request["ttl"] = {"session": SESSION_TTL_SECONDS, "lock": LOCK_TTL_SECONDS}.get(kind)
         call = Call(kind, key, op, value, self.region, level, time.monotonic(), is_final=is_final, client=self.name)
         reply = self._ask(request)
@@ -172,7 +181,9 @@ def _burst(application: Application, kinds: Sequence[str], regions: Sequence[str
             name += int(time.monotonic() / 2)
     home = random.choice([application.region, "shared", "shared", *regions])
     for _ in range(BURST):
-        if kind in REGISTERS:
+        if kind == PAIR:
+            op = random.choice(["get", "add", "update"])
+        elif kind in REGISTERS + INDEXED:
             op = random.choice(["get", "get", "put", "put", "delete", "get" if kind in STRONG else "update"])
         else:
             op = random.choice(["get", "get", "add", "add", "take" if kind in COLLECTIONS else "add"])
@@ -189,7 +200,7 @@ def _burst(application: Application, kinds: Sequence[str], regions: Sequence[str
 def _retire(application: Application, kinds: Sequence[str]) -> Iterator[Call]:
     """Deletes each key for good a while after writing it, so that no later write can hide its return."""
     keys = []
-    choices = [kind for kind in ("plain", "lww", "strong") if kind in kinds]
+    choices = [kind for kind in ("plain", "lww", "strong", *INDEXED) if kind in kinds]
     while True:
         keys.append((random.choice(choices), f"once/{next(_ids)}"))
         yield application.call(*keys[-1], "put")
@@ -219,6 +230,13 @@ def create_buckets(region: Region) -> None:
     with region.network(), region.connect() as db:
         for kind in LAST_WRITER_WINS + STRONG:
             db.ensure_bucket(kind, conflict_rule="strong" if kind in STRONG else "last-writer-wins")
+
+
+def add_indexes(region: Region, options: str = "") -> None:
+    """Overwrites keep their place in the index `key`, so a query of it is as good as a get. In `number`, they move."""
+    for kind in INDEXED:
+        for field in ("key", "number"):
+            region.run(f"index add {field} {field} --bucket {kind} {options}")
 
 
 def old_release() -> Path:

@@ -16,8 +16,12 @@ REGISTERS = ("plain", "lww", "session", "cache", "strong")
 COLLECTIONS = ("set", "map", "group")
 COUNTERS = ("counter", "ranking")
 SEQUENCES = ("ticket", "lock")
+# Registers that are read through a secondary index. Transactions write the orders.
+INDEXED = ("indexed", "order")
+# Transactions add one to both numbers of a pair, by increments (`add`) or by reads and conditional puts (`update`).
+PAIR = "pair"
 LAST_WRITER_WINS = ("lww", "cache")
-STRONG = ("strong", *SEQUENCES)
+STRONG = ("strong", *SEQUENCES, "order", PAIR)
 
 SESSION_TTL_SECONDS = 15
 LOCK_TTL_SECONDS = 10
@@ -75,7 +79,7 @@ def check(history: Iterable[Call]) -> list[str]:
             views[None if read.is_final or kind in STRONG else read.region].append(read)
         for region, reads in views.items():
             visible = {write for write in writes if _is_visible(write, region)}
-            rule = _check_values if kind in REGISTERS + COLLECTIONS else _check_totals
+            rule = _check_values if kind in REGISTERS + INDEXED + COLLECTIONS else _check_totals
             violations += rule(writes, visible, reads)
         if kind in SEQUENCES:
             # A lock that is taken with Redis's `SET NX` has no fencing token.
@@ -175,7 +179,9 @@ def _check_totals(writes: list[Call], visible: set[Call], reads: list[Call]) -> 
     begun, acknowledged = sorted(write.began for write in writes), sorted(write.ended for write in visible)
     for read in reads:
         least, most = bisect_left(acknowledged, read.began), bisect_left(begun, read.ended)
-        if not least <= sum(read.found) <= most:
+        if len(set(read.found)) > 1:
+            yield f"torn: {read}"
+        elif not least <= max(read.found, default=0) <= most:
             yield f"miscounted: {read} is not from {least} to {most}"
 
 

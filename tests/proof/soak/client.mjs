@@ -6,6 +6,27 @@ import { setTimeout as sleep } from 'node:timers/promises';
 const [folder, attempts] = process.argv.slice(2);
 const { Client, Context, Found, QuorateError, Stored } = createRequire(import.meta.url)(folder);
 
+const number = (value) => `${value}`.match(/\d+/)[0];
+
+async function transact(db, bucket, { kind, key, op, text }) {
+  const txn = db.transaction();
+  const numbers = [];
+  if (kind === 'order' && op === 'put') txn.put(bucket, key, text).put(bucket, `${key}/receipt`, 'sent');
+  if (kind === 'order' && op === 'delete') txn.delete(bucket, key).delete(bucket, `${key}/receipt`);
+  for (const half of kind === 'pair' ? [`${key}/left`, `${key}/right`] : []) {
+    if (op === 'add') {
+      txn.increment(bucket, half, 1);
+      continue;
+    }
+    const { value, context } = await bucket.lookup(half);
+    numbers.push(Number(value ?? 0));
+    if (op === 'get') txn.check(bucket, half, { context });
+    else txn.put(bucket, half, `${numbers.at(-1) + 1}`, { context });
+  }
+  await txn.commit();
+  return numbers;
+}
+
 async function execute(bucket, { kind, key, op, value, text, ttl }) {
   const expiry = ttl ? { ttlMs: ttl * 1000 } : {};
   if (kind === 'counter') {
@@ -30,6 +51,9 @@ async function execute(bucket, { kind, key, op, value, text, ttl }) {
     // The other deletes may have succeeded.
     if (error) throw Object.assign(error, { maybeApplied: true });
     return members;
+  } else if (op === 'query') {
+    const { items } = await bucket.index('key').list({ equal: [key] });
+    return items.flatMap(({ found }) => found.values.map(number));
   } else if (op === 'put') {
     await bucket.put(key, text, expiry);
   } else if (op === 'delete') {
@@ -37,7 +61,7 @@ async function execute(bucket, { kind, key, op, value, text, ttl }) {
   } else {
     const found = await bucket.lookup(key);
     if (op === 'update') await bucket.put(key, text, { context: found.context, ...expiry });
-    return (found.values ?? []).map((each) => `${each}`.split(' ')[0]);
+    return (found.values ?? []).map(number);
   }
   return [];
 }
@@ -84,6 +108,9 @@ async function answer(db, request) {
   if (request.call) return { result: await invoke(db, ...request.call) };
   const bucket = db.bucket(request.kind, { level: request.level });
   if (request.kind === 'lock' && request.op === 'add') return hold(bucket, request);
+  if (request.kind === 'pair' || (request.kind === 'order' && ['put', 'delete'].includes(request.op))) {
+    return { found: await transact(db, bucket, request) };
+  }
   if (request.op !== 'rank') return { found: (await execute(bucket, request)).map(String) };
   const ranking = bucket.ranking('scores');
   return { standings: [await ranking.top(1000), await ranking.rank(request.key), await ranking.count()] };

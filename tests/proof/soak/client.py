@@ -8,6 +8,7 @@ import gc
 import inspect
 import json
 import os
+import re
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +18,30 @@ import quorate
 
 
 def number(value):
-    return int(value.split()[0])
+    return int(re.search(rb"\d+", value)[0])
+
+
+def transact(db, bucket, kind, key, op, text, **_):
+    """A get of a pair confirms that its numbers existed together."""
+    txn, halves, numbers = db.transaction(), [f"{key}/left", f"{key}/right"], []
+    match kind, op:
+        case "order", "put":
+            txn.put(bucket, key, text).put(bucket, f"{key}/receipt", "sent")
+        case "order", "delete":
+            txn.delete(bucket, key).delete(bucket, f"{key}/receipt")
+        case "pair", "add":
+            for half in halves:
+                txn.increment(bucket, half, 1)
+        case "pair", _:
+            for half in halves:
+                found = bucket.lookup(half)
+                numbers.append(int(found.value) if found else 0)
+                if op == "get":
+                    txn.check(bucket, half, context=found.context)
+                else:
+                    txn.put(bucket, half, str(numbers[-1] + 1), context=found.context)
+    txn.commit()
+    return numbers
 
 
 def execute(bucket, kind, key, op, value, text, ttl):
@@ -52,6 +76,8 @@ def execute(bucket, kind, key, op, value, text, ttl):
                     result.maybe_applied = True
                     raise result
             return members
+        case _, "query":
+            return [number(each) for item in bucket.index("key").list(key).items for each in item.found.values]
         case _, "put":
             bucket.put(key, text, ttl=ttl)
         case _, "delete":
@@ -126,6 +152,8 @@ def answer(db, request):
             reply["standings"] = list(ranking.top(1000)), ranking.rank(request["key"]), ranking.count()
         elif (request["kind"], request["op"]) == ("lock", "add"):
             hold(bucket, request, reply)
+        elif request["kind"] == "pair" or (request["kind"] == "order" and request["op"] in ("put", "delete")):
+            reply["found"] = transact(db, bucket, **request)
         else:
             reply["found"] = list(map(int, execute(bucket, **request)))
 

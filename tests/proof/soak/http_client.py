@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -18,28 +19,65 @@ class RequestError(Exception):
 
 
 def send(method, path, body=None, headers=None, **parameters):
-    """Returns the response's JSON and its context. Hangs up soon after the timeout."""
+    """Returns the response's JSON, or its first line, and its context. Hangs up soon after the timeout."""
+    path = path if path.startswith("/") else f"/v1/buckets/{path}"
     query = {name: value for name, value in parameters.items() if value} | {"timeout": f"{HTTP_TIMEOUT_SECONDS}s"}
     common = {"Authorization": f"Bearer {os.environ['QUORATE_TOKEN']}", "Accept": "application/json"}
     try:
         with closing(HTTPConnection(sys.argv[1], timeout=HTTP_TIMEOUT_SECONDS + 0.5)) as connection:
-            connection.request(method, f"/v1/buckets/{path}?{urlencode(query)}", body, common | (headers or {}))
+            connection.request(method, f"{path}?{urlencode(query)}", body, common | (headers or {}))
             response = connection.getresponse()
             text = response.read()
     except (OSError, HTTPException) as error:
         raise RequestError(f"connection_lost: {error!r}", maybe_applied=True) from error
     if response.status in (502, 503, 504) and "json" not in response.getheader("Content-Type", ""):
         raise RequestError(f"unavailable: {response.status} from the proxy", maybe_applied=True)
-    reply = json.loads(text or "{}")
+    is_listing = "/indexes/" in path and response.status == 200
+    reply = json.loads(text.splitlines()[0] if is_listing else text or "{}")
+    if is_listing and "next" not in json.loads(text.splitlines()[-1]):
+        raise RequestError(f"unavailable: the listing ends early: {text[-200:]}", maybe_applied=False)
     if response.status >= 400 and (method, response.status) != ("GET", 404):
         raise RequestError(f"{reply['code']}: {reply['detail']}", maybe_applied=reply["maybe_applied"])
     return reply, response.getheader("Quorate-Context")
+
+
+def numbers(siblings):
+    return [re.search(r"\d+", sibling["value"])[0] for sibling in siblings]
+
+
+def commit(bucket, *actions):
+    send("POST", "/v1/transactions", json.dumps([{"bucket": bucket, **action} for action in actions]))
+
+
+def change_or_check_pair(key, op):
+    actions, found = [], []
+    for half in (f"{key}/left", f"{key}/right"):
+        if op == "add":
+            actions.append({"op": "increment", "key": half})
+            continue
+        reply, context = send("GET", f"pair/keys/{quote(half)}")
+        siblings = numbers(reply.get("siblings", ()))
+        found.append(int(siblings[0]) if siblings else 0)
+        action = {"op": "check"} if op == "get" else {"op": "put", "value": str(found[-1] + 1)}
+        condition = {"context": context} if siblings else {"absent" if op == "get" else "if_absent": True}
+        actions.append({"key": half, **action, **condition})
+    commit("pair", *actions)
+    return found
 
 
 def execute(kind, key, op, level, value, text, ttl):
     route = f"{kind}s" if kind in ("counter", "set", "map") else "keys"
     path = f"{kind}/{route}/{quote(key)}"
     match kind, op:
+        case "pair", _:
+            return change_or_check_pair(key, op)
+        case "order", "put":
+            commit(kind, {"op": op, "key": key, "value": text}, {"op": op, "key": f"{key}/receipt", "value": "sent"})
+        case "order", "delete":
+            commit(kind, {"op": op, "key": key}, {"op": op, "key": f"{key}/receipt"})
+        case _, "query":
+            reply, _ = send("GET", f"{kind}/indexes/key/keys", equal=json.dumps(key), values="true", level=level)
+            return numbers(reply.get("values", ()))
         case "ticket", "add":
             reply, _ = send("POST", f"ticket/increment/{quote(key)}")
             return [reply["number"]]
@@ -63,7 +101,7 @@ def execute(kind, key, op, level, value, text, ttl):
             reply, context = send("GET", path, level=level)
             if op == "update":
                 send("PUT", path, text, {"Quorate-Context": context}, level=level, ttl=ttl)
-            return [sibling["value"].split()[0] for sibling in reply.get("siblings", ())]
+            return numbers(reply.get("siblings", ()))
     return []
 
 

@@ -27,7 +27,15 @@ def execute(connection, request):
     key = request["key"]
     send(connection, "AUTH", os.environ["QUORATE_TOKEN"])
     send(connection, "SELECT", STRONG.index(request["kind"]))
+    halves = (f"{key}/left", f"{key}/right")
     match request["op"]:
+        case "get" if request["kind"] == "pair":
+            return [0 if isinstance(value, Null) else int(value) for value in send(connection, "MGET", *halves)]
+        case _ if request["kind"] == "pair":
+            send(connection, "MULTI")
+            for half in halves:
+                send(connection, "INCR", half)
+            return send(connection, "EXEC")
         case "add":
             return [send(connection, "INCR", key)]
         case "lease":

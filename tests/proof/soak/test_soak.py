@@ -24,11 +24,13 @@ from statistics import median
 import pytest
 import redis_proxy
 from applications import (
+    ALL_KINDS,
     HTTP_KINDS,
     KINDS,
     REDIS_KINDS,
     SCALE,
     Application,
+    add_indexes,
     create_buckets,
     errors,
     lease,
@@ -41,7 +43,7 @@ from applications import (
     upgrade,
     wait_for_handoff,
 )
-from checker import SESSION_TTL_SECONDS, STRONG, TOLERANCE_SECONDS, by_score, check
+from checker import INDEXED, PAIR, SESSION_TTL_SECONDS, STRONG, TOLERANCE_SECONDS, by_score, check
 from cluster import Cluster, FakeClock, binary, skewed_clock
 from distant_sites import BridgedSites, SiteNode
 from haproxy import HAProxy
@@ -64,6 +66,7 @@ SETTINGS = {"workers": 2, "shards": 2, "cache_bytes": 2 << 20, "watch_bytes": 1 
 ALLOCATOR = {"MIMALLOC_ALLOW_THP": "0", "MIMALLOC_PURGE_DELAY": "10"}
 CLOCK_FAULTS = ("step clock", "restart with wrong clock")
 FAULTS = (*CLOCK_FAULTS, "kill", "freeze", "cut off node", "cut off node with clients", "cut off region", "replace")
+FAULTS += ("rebuild indexes",)
 YEAR = 365 * 86_400
 OFFSETS = (60, -60, 3_600, -3_600, YEAR, -YEAR)
 # The errors that faults explain.
@@ -74,6 +77,7 @@ EXPECTED = (
     "connection",
     "connection_lost",
     "overloaded",
+    "index_building",
     "request_timeout",
     "TRYAGAIN",
     "INDOUBT",
@@ -214,12 +218,13 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
                 eu.run(f"bucket set {options}")
             eu.run("bucket set cache --max-bytes 128KiB --when-full evict --compression zstd")
         assert not errors(history)
+        add_indexes(eu, "--wait")
         eu.start_redis_proxy(world, token)
 
         mirrors, samples, start = [Mirror(region) for region in regions], defaultdict(list), len(history)
         with backing_up(eu, location):
             with (
-                load(history, regions, KINDS, query="timeout=4s", token=token) as native,
+                load(history, regions, ALL_KINDS, query="timeout=4s", token=token) as native,
                 load(history, regions, HTTP_KINDS, ["http"], token=token) as proxied,
                 load(history, [eu], REDIS_KINDS, ["redis"], token=token) as redis,
                 stepping(history, [*map(lease, native + redis), *map(outwait, proxied * 2)]),
@@ -230,7 +235,7 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
             ):
                 inject_faults(regions)
             succeeded = {(call.client, call.kind) for call in history[start:] if not call.error}
-            expected = [(native, KINDS), (proxied, HTTP_KINDS), (redis, (*REDIS_KINDS, "lock"))]
+            expected = [(native, ALL_KINDS), (proxied, HTTP_KINDS), (redis, (*REDIS_KINDS, "lock"))]
             assert succeeded == {(each.name, kind) for group, kinds in expected for each in group for kind in kinds}
             assert {call.client for call in history[start:] if call.held} == {each.name for each in native}
             assert {call.client.split()[1] for call in history[start:] if call.standings} == {"python", "node"}
@@ -249,11 +254,15 @@ def test_all_features_keep_their_guarantees_through_an_upgrade_faults_and_a_rest
         wait_for(lambda: restored.metric("cluster_version") == us.metric("cluster_version"))
         restored.run("backup restore", location)
         restored.credentials["token"] = eu.credentials["token"]
+        with restored.connect() as db:
+            for kind in INDEXED:
+                wait_for_indexes(db.bucket(kind))
         with Application(restored, "node", token=token) as application:
             history += application.read_back(history)
         assert json.loads(restored.run("bucket describe cache --output json"))["when_full"] == "evict"
         for region in (eu, us, restored):
             assert_ranking_agrees(region, final, token)
+            assert_index_agrees(region, final, ["indexed"] if region is us else INDEXED)
         for region in regions:
             assert_compresses(region)
 
@@ -291,6 +300,10 @@ def inject_faults(regions):
         for fault in random.sample(FAULTS, len(FAULTS)):
             if fault in CLOCK_FAULTS:
                 wrong_clock.inject(fault, random.choice(regions))
+            elif fault == "rebuild indexes":
+                for kind in INDEXED:
+                    regions[0].run(f"index drop number --bucket {kind}")
+                add_indexes(regions[0])
             else:
                 inject(fault, random.choice(regions))
             time.sleep(random.uniform(1, 12))
@@ -330,9 +343,11 @@ def announce(fault, node, seconds):
 
 
 def is_expected(call):
-    """Besides, a lock can be held or lost, and tombstones can fill a cache while a node is away."""
+    """Besides, a lock can be held or lost, a pair can change after it was read, and tombstones can fill a cache while a
+    node is away."""
     code = call.error.partition(":")[0]
-    return code in EXPECTED or (call.kind, code) in (("lock", "conflict"), ("cache", "storage_full"))
+    is_lost_race = code == "conflict" and (call.kind == "lock" or (call.kind == PAIR and call.op != "add"))
+    return code in EXPECTED or is_lost_race or (call.kind, code) == ("cache", "storage_full")
 
 
 @contextmanager
@@ -401,6 +416,21 @@ def assert_ranking_agrees(region, final, token):
                 )
 
 
+def wait_for_indexes(bucket):
+    wait_for(lambda: [index.is_ready for index in bucket.indexes()] == [True, True])
+
+
+def assert_index_agrees(region, final, kinds):
+    """Once built, the index in which every overwrite moves has exactly the final values."""
+    with region.network(), region.connect() as db:
+        for kind in kinds:
+            bucket = db.bucket(kind)
+            wait_for_indexes(bucket)
+            entries = sorted((number, read.key) for read in final if read.kind == kind for number in read.found)
+            assert entries
+            assert [item.key.decode() for item in bucket.index("number").iterate()] == [key for _, key in entries]
+
+
 def assert_compresses(region):
     """Values shrink at a checkpoint. Tombstones never do, so they lower the ratio, and may be all that a cache has."""
 
@@ -413,7 +443,7 @@ def assert_compresses(region):
 
 def assert_doctoring_is_detected(history):
     """Writes in doubt excuse some results. They must not excuse the loss or return of every value of a kind."""
-    for kind in KINDS:
+    for kind in ALL_KINDS:
         calls = [call for call in history if call.kind == kind and not call.is_final]
         first = {call.key: call.found for call in reversed(calls) if call.found}
         assert check(replace(call, found=first[call.key]) if call.found else call for call in calls), kind
