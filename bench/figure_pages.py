@@ -42,8 +42,9 @@ class Result(TypedDict):
 def write(results: dict[str, Result], root: Path) -> None:
     ycsb = merged(results["ycsb"], results["failures"])
     blocks = {name: f"{shell(result['command'])}\n\n{body(name, result)}" for name, result in results.items()}
-    blocks["headline"] = headline(ycsb)
-    peers = " and ".join(peer_name(ycsb, peer) for peer in PEERS)
+    slow, memory = merged(results["slow-flushes"]), merged(results["memory"])
+    blocks["headline"] = headline(ycsb, slow, memory)
+    peers = f"{', '.join(peer_name(ycsb, peer) for peer in PEERS)} and {peer_name(memory, 'cassandra')}"
     blocks["environment"] = f"{label(results['ycsb'])}\n* Other stores: {peers}"
     blocks |= scale(results["scale"])
     files = {page: fill((root / page).read_text(), blocks) for page in PAGES} | {CHART: ycsb_chart.draw(ycsb)}
@@ -74,7 +75,7 @@ def shell(command: str) -> str:
 
 def body(name: str, result: Result) -> str:
     match name:
-        case "ycsb":
+        case "ycsb" | "slow-flushes" | "memory":
             lines = throughput(merged(result))
         case "failures":
             lines = failures(merged(result))
@@ -82,6 +83,8 @@ def body(name: str, result: Result) -> str:
             lines = stores(json.loads(result["output"]))
         case "features":
             lines = features(json.loads(result["output"]))
+        case "cluster" | "large-values":
+            lines = [result["output"]]
         case _:
             lines = ["```text", result["output"].rstrip(), "```"]
     return "\n".join(lines)
@@ -97,8 +100,19 @@ def merged(*results: Result) -> Results:
 
 def throughput(ycsb: Results) -> list[str]:
     systems = ycsb.data["systems"]
-    rows = [[title, *(ycsb.cell(case, system) for system in systems)] for case, title in THROUGHPUT.items()]
-    return [*table([f"ops/s, {ycsb.load('throughput A')}", *(SYSTEMS[name] for name in systems)], rows), ycsb.totals()]
+    peers = [system for system in systems if not system.startswith("quorate")]
+    rows = [
+        [title, *(ycsb.cell(case, name) for name in systems), *(ratio(ratios_to(ycsb, name, case)) for name in peers)]
+        for case, title in THROUGHPUT.items()
+        if case in ycsb.data["cases"]
+    ]
+    columns = [*(SYSTEMS[name] for name in systems), *(f"Quorate / {SYSTEMS[peer]}" for peer in peers)]
+    return [*table([f"ops/s, {ycsb.load('throughput A')}", *columns], rows), ycsb.totals()]
+
+
+def ratios_to(ycsb: Results, peer: str, case: str) -> list[float]:
+    ours, theirs = (ycsb.values(case, system, "per_second") for system in ("quorate", peer))
+    return [one / other for one, other in zip(ours, theirs, strict=True)]
 
 
 def failures(ycsb: Results) -> list[str]:
@@ -143,10 +157,10 @@ def scale(result: Result) -> dict[str, str]:
     return tables | {"scale": f"{shell(result['command'])}\n\n{label(result)}"}
 
 
-def headline(ycsb: Results) -> str:
-    def compared(peer: str, workload: str) -> float:
-        ours, theirs = (ycsb.values(f"throughput {workload}", system, "per_second") for system in ("quorate", peer))
-        return float(median(one / other for one, other in zip(ours, theirs, strict=True)))
+def headline(ycsb: Results, slow: Results, memory: Results) -> str:
+    def row(results: Results, peer: str, setting: str = "") -> list[str]:
+        ratios = [ratios_to(results, peer, f"throughput {workload}") for workload in "ABCE"]
+        return [peer_name(results, peer) + setting, *(verdict(median(rounds)) if rounds else "" for rounds in ratios)]
 
     def worst(system: str) -> str:
         cases = [case for fault in ("kill A", "freeze A") for case in ycsb.ranked(fault, system)]
@@ -155,20 +169,19 @@ def headline(ycsb: Results) -> str:
         return f"{tail(slowest)} ms on {SYSTEMS[system]}" + (f" ({failed:,} operations failed)" if failed else "")
 
     rows = [
-        [peer_name(ycsb, peer), *(verdict([compared(peer, name) for name in names]) for names in ("ABCF", "E"))]
-        for peer in PEERS
+        row(ycsb, "valkey"),
+        row(slow, "valkey", ", with 2 ms flushes"),
+        row(ycsb, "etcd"),
+        row(memory, "cassandra", ", one node, data 5\N{MULTIPLICATION SIGN} memory"),
     ]
-    lines = table(["YCSB on three nodes, compared with", "reads and writes", "short scans"], rows)
+    lines = table(["YCSB, compared with", "50% updates", "5% updates", "reads", "scans"], rows)
     tails = f"{worst('quorate')}, {' and '.join(map(worst, PEERS))}"
     return "\n".join([*lines, f"With one node killed or frozen, the worst p99.9 latency is {tails}."])
 
 
-def verdict(ratios: Sequence[float]) -> str:
-    low, high = (
-        "**slower**" if end < 1 / NOISE else "**faster**" if end > NOISE else "about level"
-        for end in (min(ratios), max(ratios))
-    )
-    return f"{low if low == high else f'{low} to {high}'}, {span(ratios)}\N{MULTIPLICATION SIGN}"
+def verdict(factor: float) -> str:
+    word = "**slower**" if factor < 1 / NOISE else "**faster**" if factor > NOISE else "about level"
+    return f"{word}, {factor:.2f}\N{MULTIPLICATION SIGN}"
 
 
 def ratio(rounds: Sequence[float]) -> str:

@@ -114,11 +114,20 @@ def test_every_table_of_the_scaling_report_is_generated_and_labelled():
         pages.scale(SCALE | {"output": "| one table |\n"})
 
 
+def section(ycsb, systems, omitted=None):
+    def of_systems(found):
+        return {system: found[system] for system in systems.split()}
+
+    cases = {case: of_systems(found) for case, found in ycsb.data["cases"].items() if case != omitted}
+    data = ycsb.data | {"systems": of_systems(ycsb.data["systems"]), "cases": cases}
+    return {"origin": {"build": "", "machine": ""}, "command": "", "output": json.dumps(data)}
+
+
 def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
     ycsb = pages.Results(None)
     ycsb.data["machine"] = {"cpus": 2}
     faults = [f"{kind} A {node}" for kind in ("kill", "freeze") for node in "123"]
-    for system, rate in {"quorate": 100, "valkey": 400, "etcd": 90}.items():
+    for system, rate in {"quorate": 100, "valkey": 400, "etcd": 90, "cassandra": 50}.items():
         ycsb.data["systems"][system] = {"version": "v=1.2"}
         for case in (*pages.THROUGHPUT, "latency A", *faults):
             bucket = {("quorate", "freeze A 2"): TWO_MS, ("etcd", "kill A 1"): ONE_SECOND}.get((system, case), ONE_MS)
@@ -128,11 +137,13 @@ def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
     for name in (*pages.PAGES, pages.CHART):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text("<!-- figures: headline -->\n<!-- end -->")
-    result = {"origin": {"build": "", "machine": ""}, "command": "", "output": json.dumps(ycsb.data)}
-    pages.write({"ycsb": result, "failures": result, "scale": SCALE}, tmp_path)
+    result, memory = section(ycsb, "quorate valkey etcd"), section(ycsb, "quorate cassandra", omitted="throughput E")
+    results = {"ycsb": result, "failures": result, "slow-flushes": result, "memory": memory, "scale": SCALE}
+    pages.write(results, tmp_path)
 
     readme, chart = ((tmp_path / name).read_text() for name in ("README.md", pages.CHART))
     assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | about level, 1.11" in readme
+    assert re.search(r"\| Cassandra 1.2,[^|]+(\| \*\*faster\*\*, 2.00. ){3}\|  \|", readme)
     assert "2.0 ms on Quorate (7 operations failed), 1.0 ms on Valkey and 1,000 ms on etcd" in readme
     assert chart.count(">2.0*<") == chart.count(">1,000<") == 1
     assert chart.index("killed, worst") < chart.index(">1,000<") < chart.index("frozen, best")

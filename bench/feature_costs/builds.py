@@ -22,6 +22,16 @@ def compile_all() -> Path:
     return target_folder() / "dist"
 
 
+def python_with_redis() -> str:
+    environment, requirements = TOOLS / "features-python", WORKERS / "requirements.txt"
+    python = str(environment / "bin/python")
+    if not up_to_date(environment, requirements):
+        venv.create(environment, clear=True, with_pip=True)
+        step("redis-py", [python, "-m", "pip", "install", "--quiet", "--requirement", str(requirements)])
+        mark(environment, requirements)
+    return python
+
+
 class Build:
     """A folder with Cargo's outputs. Each is needed only when an interface uses it."""
 
@@ -40,16 +50,10 @@ class Build:
 
     @cached_property
     def _python(self) -> list[str]:
-        environment, requirements = TOOLS / "features-python", WORKERS / "requirements.txt"
-        python = str(environment / "bin/python")
-        if not up_to_date(environment, requirements):
-            venv.create(environment, clear=True, with_pip=True)
-            step("redis-py", [python, "-m", "pip", "install", "--quiet", "--requirement", str(requirements)])
-            mark(environment, requirements)
         package = self._scratch / "python/quorate"
         shutil.copytree(self._source("sdk-python/python/quorate"), package, ignore=shutil.ignore_patterns("*.so"))
         shutil.copy(existing(self.folder / "lib_native.so"), package / "_native.abi3.so")
-        return [python, str(shutil.copy(WORKERS / "python_worker.py", package.parent))]
+        return [python_with_redis(), str(shutil.copy(WORKERS / "python_worker.py", package.parent))]
 
     @cached_property
     def _node(self) -> list[str]:

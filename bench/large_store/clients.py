@@ -13,7 +13,15 @@ class Load:
     """Uniform gets or puts, which have begun when the constructor returns. Without a rate, the loop is closed."""
 
     def __init__(
-        self, cluster: Cluster, kind: str, bucket: str, keys: int, seconds: float, rate: int = 0, in_flight: int = 256
+        self,
+        cluster: Cluster,
+        kind: str,
+        bucket: str,
+        keys: int,
+        seconds: float,
+        rate: int = 0,
+        in_flight: int = 256,
+        value_bytes: int = VALUE_BYTES,
     ) -> None:
         """`kind` is `reads` or `writes`."""
         self._cluster, self._kind, self._report = cluster, kind, cluster.folder / f"{kind}-{keys}.json"
@@ -25,7 +33,7 @@ class Load:
             "--warm-up=1ms",
             f"--in-flight={in_flight}",
         ]
-        arguments += [f"--bucket={bucket}", f"--keys={keys}", f"--value-bytes={VALUE_BYTES}", f"--seconds={seconds}s"]
+        arguments += [f"--bucket={bucket}", f"--keys={keys}", f"--value-bytes={value_bytes}", f"--seconds={seconds}s"]
         # With a repeated seed, the keys would be cached.
         arguments += [f"--seed={random.getrandbits(32)}", f"--reads={100 if kind == 'reads' else 0}"]
         arguments += [f"--rate={rate}"] if rate else []

@@ -61,6 +61,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     names = [*phases.PHASES, *single_node.PHASES, *requests.PHASES]
     parser = harness.parser(__doc__, rounds=1)
     parser.add_argument("--scale", type=float, default=1, help=f"of {KEYS:,} keys, from 0.001 to 100 (default: 1)")
+    parser.add_argument("--value-bytes", type=int, default=records.VALUE_BYTES, help="of those keys (default: 100)")
     parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="PHASE", help=", ".join(names))
     parser.add_argument("--baseline", metavar="BINARY", help="compare with this binary, in turns")
     parser.add_argument("--seconds", type=int, default=5, help="of each client load (default: 5)")
@@ -73,8 +74,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     options.keys = round(KEYS * options.scale)
     if options.missed is None:
         options.missed = min(options.keys // 20, 100_000)
-    if options.seconds < 1 or options.missed < 100:
-        parser.error("--seconds must be at least 1, and --missed at least 100")
+    if options.seconds < 1 or min(options.missed, options.value_bytes) < 100:
+        parser.error("--seconds must be at least 1, and --missed and --value-bytes at least 100")
     if options.baseline and not shutil.which(options.baseline):
         parser.error(f"{options.baseline} is not an executable")
     return options
@@ -85,7 +86,8 @@ def take_turn(options: argparse.Namespace, contender: tuple[str, str]) -> dict[s
     (role, binary), began, results = contender, time.monotonic(), {}
     folder = options.keep / "current-turn"
     shutil.rmtree(folder, ignore_errors=True)
-    for name, value in measure(options, binary, options.keep / f"{role}-{options.keys}", folder):
+    loaded = options.keep / f"{role}-{options.keys}-{options.value_bytes}"
+    for name, value in measure(options, binary, loaded, folder):
         print(f"[{role}, {time.monotonic() - began:.0f} s] {name}: {number(value)}", file=sys.stderr)
         results[name] = value
     shutil.rmtree(folder)
@@ -105,17 +107,19 @@ def measure(options: argparse.Namespace, binary: str, loaded: Path, folder: Path
 
 
 def measure_cluster(options: argparse.Namespace, binary: str, loaded: Path, folder: Path) -> Figures:
-    expected = load_once(binary, loaded, options.keys)
+    expected = load_once(binary, loaded, options.keys, options.value_bytes)
     size = store_bytes(loaded / "n1")
     limit_mib = max(MEMORY_MIB_MIN, size // DATA_PER_MEMORY // MIB)
     yield "node: MiB of data", size / MIB
     yield "node: MiB of memory", limit_mib
+    yield "node: bytes of files per record", size / options.keys
     shutil.copytree(loaded, folder)
     memory.evict(folder)
     with Cluster(binary, folder, (options.cgroup, limit_mib * MIB)) as cluster:
         cluster.open(records.REPLICAS)
         cluster.settle()
-        turn = phases.Turn(cluster, loaded, options.keys, options.missed, options.seconds, expected)
+        sizes = options.keys, options.value_bytes, options.missed
+        turn = phases.Turn(cluster, loaded, *sizes, options.seconds, expected)
         for name, phase in phases.PHASES.items():
             if name in options.only:
                 yield from prefixed(name, phase(turn))
@@ -128,7 +132,7 @@ def measure_cluster(options: argparse.Namespace, binary: str, loaded: Path, fold
     yield "replicas verified", records.verify(binary, [node.data for node in cluster.members], expected)
 
 
-def load_once(binary: str, folder: Path, keys: int) -> records.Digest:
+def load_once(binary: str, folder: Path, keys: int, value_bytes: int) -> records.Digest:
     """Loads without a memory limit. The digest is written last, so an interrupted load starts over."""
     saved = folder / "digest.json"
     if not saved.exists():
@@ -139,7 +143,7 @@ def load_once(binary: str, folder: Path, keys: int) -> records.Digest:
             cluster.settle()
             phases.sync(cluster)
             phases.stop_reaping(cluster)
-            records.load(cluster, records.generate(records.LOADED, keys), digest)
+            records.load(cluster, records.generate(records.LOADED, keys, value_bytes=value_bytes), digest)
             cluster.stop(cluster.members)
         saved.write_text(json.dumps(asdict(digest)))
     return records.Digest(**json.loads(saved.read_text()))

@@ -1,6 +1,7 @@
 """The measurements on the large cluster. Each yields named figures, and leaves all members running."""
 
 import math
+import os
 import shutil
 import subprocess
 import time
@@ -17,6 +18,8 @@ Figures = Iterator[tuple[str, float]]
 # Puts add keys to their own bucket, which spreads them over the same pages as the loaded records.
 WRITTEN_KEYS = 1_000_000
 
+READ_REPLICAS = 2
+
 # Gets and puts per second while latency is measured.
 GET_RATE, PUT_RATE = 800, 200
 
@@ -27,16 +30,18 @@ class Turn:
     # The directories of which the cluster is a copy.
     loaded: Path
     keys: int
+    value_bytes: int
     # How many keys an outage misses. A fifth as many expire.
     missed: int
     seconds: float
     expected: records.Digest
 
     def reads(self, rate: int = 0) -> Load:
-        return Load(self.cluster, "reads", records.LOADED, self.keys, self.seconds, rate)
+        return Load(self.cluster, "reads", records.LOADED, self.keys, self.seconds, rate, value_bytes=self.value_bytes)
 
     def writes(self, rate: int = 0) -> Load:
-        return Load(self.cluster, "writes", records.WRITTEN, min(self.keys, WRITTEN_KEYS), self.seconds, rate)
+        keys = min(self.keys, WRITTEN_KEYS)
+        return Load(self.cluster, "writes", records.WRITTEN, keys, self.seconds, rate, value_bytes=self.value_bytes)
 
     def p99_ms(self) -> dict[str, float]:
         loads = {"get": self.reads(GET_RATE), "put": self.writes(PUT_RATE)}
@@ -58,6 +63,25 @@ class ReadCounter:
         return [sum(node.io(counter) for node in self._members) for counter in ("rchar", "read_bytes")]
 
 
+class DiskCounter:
+    """Counts the requests to the disk that holds the cluster, from now on. Not every file system has one."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        device = cluster.folder.stat().st_dev
+        self._statistics = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+        self._before = self._counts()
+
+    def per_replica(self, operations: int) -> Figures:
+        for kind, count in self._counts().items():
+            yield f"disk {kind} per replica", (count - self._before[kind]) / operations
+
+    def _counts(self) -> dict[str, int]:
+        if not self._statistics.exists():
+            return {}
+        fields = self._statistics.read_text().split()
+        return {"reads": int(fields[0]), "writes": int(fields[4])}
+
+
 def restart(turn: Turn) -> Figures:
     """Must be the first phase: a turn begins with a clean start and a cold cache."""
     cluster = turn.cluster
@@ -72,12 +96,21 @@ def restart(turn: Turn) -> Figures:
 def gets(turn: Turn) -> Figures:
     # Fills the cache, whatever the phase before has left in it.
     turn.reads().result()
-    yield from _throughput(turn.reads())
+    disk, result = DiskCounter(turn.cluster), turn.reads().result()
+    yield from _throughput(result)
+    yield from disk.per_replica(READ_REPLICAS * result["operations"])
 
 
 def puts(turn: Turn) -> Figures:
-    yield from _throughput(turn.writes())
-    sync(turn.cluster)
+    cluster = turn.cluster
+    disk, result = DiskCounter(cluster), turn.writes().result()
+    yield from _throughput(result)
+    # The last checkpoints count too.
+    cluster.stop(cluster.members)
+    yield from disk.per_replica(records.REPLICAS * result["operations"])
+    cluster.start(cluster.members)
+    cluster.settle()
+    sync(cluster)
 
 
 def expiry(turn: Turn) -> Figures:
@@ -188,8 +221,7 @@ def expire(cluster: Cluster, count: int, spread_seconds: float) -> Figures:
     stop_reaping(cluster)
 
 
-def _throughput(load: Load) -> Figures:
-    result = load.result()
+def _throughput(result: dict[str, float]) -> Figures:
     yield "per second", result["operations_per_second"]
     yield "p99 in ms", result["p99_us"] / 1000
 

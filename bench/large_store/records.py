@@ -37,7 +37,9 @@ class Digest:
         self.checksum += sum(map(crc32, lines))
 
 
-def generate(bucket: str, count: int, expires: float | None = None) -> Iterator[list[bytes]]:
+def generate(
+    bucket: str, count: int, expires: float | None = None, value_bytes: int = VALUE_BYTES
+) -> Iterator[list[bytes]]:
     """Batches of lines with the keys of `quorate bench`, in about the order of the ring. In random order, every
     checkpoint of a large load would rewrite most of the store."""
     batches = [array("I") for _ in range(min(1024, count // 1000 + 1))]
@@ -45,7 +47,7 @@ def generate(bucket: str, count: int, expires: float | None = None) -> Iterator[
     for number in range(count):
         batches[int.from_bytes(md5(name % number).digest()[:2]) * len(batches) >> 16].append(number)
     expiry = f',"expires_unix_ms":{int(expires * 1000)}' if expires else ""
-    line = f'{{"bucket":"{bucket}","key":"%016x","value":"%0{VALUE_BYTES}d"{expiry}}}\n'.encode()
+    line = f'{{"bucket":"{bucket}","key":"%016x","value":"%0{value_bytes}d"{expiry}}}\n'.encode()
     return ([line % (number, number) for number in batch] for batch in batches)
 
 
