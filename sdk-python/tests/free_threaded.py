@@ -50,7 +50,7 @@ async def in_tasks(endpoints: str) -> None:
 
 def has_interpreter_lock() -> bool:
     """Whether threads take turns, as they do again once a module is imported that needs it."""
-    return sys._is_gil_enabled()
+    return sys._is_gil_enabled()  # pyright: ignore[reportPrivateUsage]
 
 
 if __name__ == "__main__":

@@ -194,9 +194,10 @@ def shown(result: Any) -> dict[str, Any]:
             nothing = {"seen_nothing": context.is_empty, "context": str(context)}
             return {"is": "absent", **nothing, "receipt": _receipt(result.receipt)}
         case quorate.Stored():
+            updated = cast("quorate.Updated[bytes]", result) if isinstance(result, quorate.Updated) else None
             return {
                 "is": "stored",
-                **({"values": [show(value) for value in result.values]} if isinstance(result, quorate.Updated) else {}),
+                **({"values": [show(value) for value in updated.values]} if updated is not None else {}),
                 "siblings": result.siblings,
                 "stands_alone": result.context is not None,
                 "context": None if result.context is None else str(result.context),

@@ -333,7 +333,11 @@ class Scenario:
             case "compare_and_set":
                 return [pattern.data(step[field]) for field in ("key", "expected", "value")]
             case "update" if "action" in step:
-                return [pattern.data(step["key"]), lambda _: quorate.UpdateAction(step["action"])]
+
+                def act(_: object) -> quorate.UpdateAction:
+                    return quorate.UpdateAction(step["action"])
+
+                return [pattern.data(step["key"]), act]
             case "update":
                 return [pattern.data(step["key"]), functools.partial(pattern.union, step["add"])]
             case "get_many" | "delete_many":

@@ -214,7 +214,8 @@ def test_an_asynchronous_update_keeps_the_unknown_fields_of_all_siblings(run: Ru
 
 @pytest.mark.parametrize("hint", [Any, dict, dict[str, Any]])
 def test_an_untyped_field_of_a_dataclass_rounds_only_on_request(hint: object) -> None:
-    kind, data = dataclasses.make_dataclass("Reading", [("extra", hint)]), b'{"extra": {"a": [0.10000000000000000001]}}'
+    kind: type[Any] = dataclasses.make_dataclass("Reading", [("extra", hint)])
+    data = b'{"extra": {"a": [0.10000000000000000001]}}'
     with pytest.raises(ValueError, match="round"):
         quorate.codecs.model(kind).decode(data)
     assert quorate.codecs.model(kind, numbers="float").decode(data).extra == {"a": [0.1]}

@@ -297,7 +297,7 @@ def test_a_class_that_keeps_its_plan_is_collected() -> None:
 
 
 def test_an_integer_that_a_float_field_could_not_read_is_not_written() -> None:
-    reading = make_dataclass("Reading", [("level", float)])
+    reading: type[Any] = make_dataclass("Reading", [("level", float)])
     with pytest.raises(TypeError, match="would round"):
         codecs.model(reading).encode(reading(2**60))
     assert codecs.model(reading, numbers="float").encode(reading(2**60)) == f'{{"level":{2**60}}}'

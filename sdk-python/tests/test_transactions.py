@@ -41,6 +41,18 @@ def test_concurrent_buyers_get_exactly_the_stock(run: Callable[..., Any], key: s
     run(main)
 
 
+def test_more_increments_than_can_share_a_key_wait_their_turn(run: Callable[..., Any], key: str) -> None:
+    async def main(db: quorate.AsyncClient) -> None:
+        stock = db.bucket("strong")
+        await stock.put(key, "150")
+        commits = (db.transaction().increment(stock, key, -1, minimum=0).commit(timeout=60) for _ in range(200))
+        outcomes = await asyncio.gather(*commits, return_exceptions=True)
+        assert [type(outcome) for outcome in outcomes if outcome is not None] == [ConditionError] * 50
+        assert await stock.get_value(key) == b"0"
+
+    run(main)
+
+
 def test_a_value_is_encoded_when_it_is_added_and_gets_the_ttl_of_its_bucket(db: quorate.Client, key: str) -> None:
     lists, value = db.bucket("strong", codec=codecs.json, ttl=600), [1]
     transaction = db.transaction().put(lists, key, value).put(lists, f"{key} null", None)

@@ -86,7 +86,8 @@ class Cache(BaseCache):
         self.key_prefix = (key_prefix or "") + _flask_caching_prefix()
         if self._holds_sessions and (max_bytes, when_full) != (None, None):
             raise TypeError("SessionCache takes neither max_bytes nor when_full, because eviction would end sessions")
-        self._url, self._options = url, (max_bytes, when_full, strict_writes)
+        self._url = url
+        self._options: tuple[int | str | None, WhenFull | None, bool] = max_bytes, when_full, strict_writes
         self._rule: ConflictRule = conflict_rule
         # Refuses a malformed URL at once.
         _ = self._storage

@@ -21,7 +21,6 @@ from quorate._types import (
     EntriesOf,
     Level,
     ReadOptions,
-    T,
     UpdateAction,
     WriteOptions,
 )

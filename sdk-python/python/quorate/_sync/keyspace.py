@@ -22,7 +22,6 @@ from quorate._types import (
     EntriesOf,
     Level,
     ReadOptions,
-    T,
     UpdateAction,
     WriteOptions,
 )
