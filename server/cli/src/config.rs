@@ -44,7 +44,7 @@ impl Config {
                         if !findings.errors.is_empty() {
                             return ExitCode::from(EXIT_CONFIGURATION);
                         }
-                        print(&format!("{}: valid; node {} of {}", file.display(), config.name, config.members().len()))
+                        print(&format!("{}: valid for node {}", file.display(), config.name))
                     }
                     Err(error) => {
                         eprintln!("quorate: {error}");
