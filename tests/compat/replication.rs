@@ -13,7 +13,7 @@ use crate::frozen::hex;
 fn a_sketch_has_unchanged_fingerprints() {
     let mut keys: Vec<_> = (0..8_u8).map(|at| (StoreKey::of(b"b", &[at]), u128::from(at))).collect();
     keys.sort_unstable();
-    assert_eq!(hex(&Sketch::of(&keys, 1).0), "");
+    assert_eq!(hex(&Sketch::of(&keys, 1).0), "000000008f00005b5b62000422ed0000");
 }
 
 #[test]

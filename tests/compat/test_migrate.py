@@ -140,10 +140,11 @@ def test_a_new_node_neither_joins_nor_disturbs_an_older_cluster(old: Operator) -
     assert REFUSAL in old.cluster.add_node().wait_for_exit()
     n3.kill()
     shutil.rmtree(n3.data)
-    assert "can't found a ring with version 3" in refusal(n3)
-    del n3.settings["cluster.version"]
     assert REFUSAL in refusal(n3)
     assert [(format_of(node), node.metric("cluster_version")) for node in (n1, n2)] == [(6, 3)] * 2
+    n1.kill()
+    n2.kill()
+    assert "can't found a ring with version 3" in refusal(n3)
 
 
 def test_all_regions_must_stop_and_may_then_migrate_at_different_times(release: Path) -> None:

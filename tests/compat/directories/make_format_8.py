@@ -70,10 +70,9 @@ with node("f1") as f1, node("f2") as f2, node("f3") as f3:
         try:
             for _ in range(2):
                 time.sleep(0.3)
-                run(ADDRESS, "backup create backup", "")
+                FACTS.setdefault("backups", []).append(run(ADDRESS, "backup create backup", "")["id"])
             assert not any(each.done() for each in transfers)
         finally:
             for process in (f1, f2, f3):
                 process.kill()
-FACTS["backups"] = [backup["id"] for backup in run(ADDRESS, "backup list backup", "")["backups"]]
 Path("facts.json").write_text(json.dumps(FACTS))
