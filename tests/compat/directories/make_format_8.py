@@ -12,6 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from threading import Event
 
 from format_8 import ACCOUNTS, ADDRESS, BALANCE, ITEMS, ORDERS, TICKETS
 from sample import FACTS, converge, node, run
@@ -50,9 +51,11 @@ def write_indexed(db):
     txn.commit()
 
 
-def transfer_until_killed(db, accounts):
+def transfer_until_killed(db, accounts, hurry):
+    """Pauses keep the journals small. They end just before the kill."""
     with suppress(quorate.QuorateError):
         while True:
+            hurry.wait(random.uniform(0, 0.3))
             (source, target), amount = random.sample(ACCOUNTS, 2), random.randint(1, 9)
             db.transaction().increment(accounts, source, -amount).increment(accounts, target, amount).commit()
 
@@ -66,11 +69,14 @@ with node("f1") as f1, node("f2") as f2, node("f3") as f3:
         write_indexed(client)
         bank = client.ensure_bucket("accounts", conflict_rule="strong")
         bank.put_many(dict.fromkeys(ACCOUNTS, str(BALANCE)))
-        transfers = [pool.submit(transfer_until_killed, client, bank) for _ in range(8)]
+        ending = Event()
+        transfers = [pool.submit(transfer_until_killed, client, bank, ending) for _ in range(8)]
         try:
             for _ in range(2):
                 time.sleep(0.3)
                 FACTS.setdefault("backups", []).append(run(ADDRESS, "backup create backup", "")["id"])
+            ending.set()
+            time.sleep(0.1)
             assert not any(each.done() for each in transfers)
         finally:
             for process in (f1, f2, f3):
