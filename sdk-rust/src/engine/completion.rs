@@ -94,7 +94,7 @@ impl Engine {
     pub(super) fn attempt_failed(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
         let first_owner = self.first_owner(ticket).map(|(_, link)| link);
         let Some(entry) = self.table.get_mut(ticket) else { return };
-        entry.note_doubt(&error);
+        entry.note_doubt(&error, ticket.attempt);
         let under_way = matches!(entry.stage, Stage::Gathered { .. } | Stage::Sent { .. });
         if entry.attempt != ticket.attempt || !under_way {
             return;

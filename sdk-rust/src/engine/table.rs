@@ -169,7 +169,7 @@ impl Entry {
 
 impl Entry {
     /// Records whether a failed attempt may have stored something.
-    pub(super) fn note_doubt(&mut self, error: &AttemptError) {
+    pub(super) fn note_doubt(&mut self, error: &AttemptError, attempt: u32) {
         self.has_failed_in_doubt |= match error {
             AttemptError::NotSent | AttemptError::TimedOut => false,
             AttemptError::ConnectionLost => true,
@@ -178,6 +178,8 @@ impl Entry {
             }
         };
         match error {
+            // A late conflict says nothing about the attempts that were sent since.
+            AttemptError::Refused(failure) if failure.code == ErrorCode::Conflict && attempt != self.attempt => {}
             // See `Entry::note_conflict`.
             AttemptError::Refused(failure) if failure.code == ErrorCode::Conflict && self.is_plain_update() => {}
             // A strong bucket remembers what it has executed, and reports if it may have forgotten it. Another attempt

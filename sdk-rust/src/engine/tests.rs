@@ -349,6 +349,20 @@ fn a_conflict_settles_whether_an_earlier_attempt_was_applied() {
 }
 
 #[test]
+fn a_late_conflict_does_not_settle_a_later_attempt() {
+    let mut bench = Bench::new(1, 1024);
+    bench.put("k", 5_000);
+    bench.pass(520);
+    let in_doubt = Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, "too few responses") };
+    bench.answer(1, &Reply { outcome: Outcome::Failed(in_doubt), receipt: Receipt::default() });
+    bench.pass(200);
+    assert_eq!(bench.sent.len(), 3);
+    bench.answer(0, &failed(ErrorCode::Conflict));
+    bench.answer(0, &failed(ErrorCode::InvalidRequest));
+    assert!(bench.notes.only(1).unwrap_err().maybe_applied());
+}
+
+#[test]
 fn a_failure_that_comes_while_the_retry_pauses_is_only_noted() {
     let mut bench = Bench::new(1, 1024);
     bench.put("k", 1600);
