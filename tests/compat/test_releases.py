@@ -1,5 +1,6 @@
 """Clusters that mix this release with a real build of 0.4.0, and its clients."""
 
+import json
 import os
 import subprocess
 import sys
@@ -7,7 +8,7 @@ from itertools import takewhile
 from pathlib import Path
 
 import pytest
-from cluster import WAIT_SECONDS, Cluster
+from cluster import WAIT_SECONDS, Cluster, binary
 from region_clusters import Region, Regions, wait_for, wait_for_replication
 from upgrades import EXIT_REFUSED, Operator, fetch, format_of, previous_release, until
 
@@ -192,7 +193,8 @@ def test_the_old_release_makes_backups_until_transactions_are_used(release: Path
         strong.put("key", "value")
         for program in (None, release, release):
             operator.run("backup", "create", str(tmp_path), program=program)
-        assert operator.ask("backup", "verify", str(tmp_path))["buckets"] == {"strong": 1}
+        verified = subprocess.check_output([binary(), "backup", "verify", tmp_path, "--output", "json"])
+        assert json.loads(verified)["buckets"] == {"strong": 1}
         db.transaction().delete(strong, "key").commit()
         for options in ([], ["--full"]):
             message = operator.run("backup", "create", str(tmp_path), *options, program=release, code=EXIT_REFUSED)

@@ -95,7 +95,8 @@ def test_backups_of_a_secondary_region_under_load(tmp_path: Path) -> None:
             backups = [command("backup create", tmp_path) for _ in range(2 + ROUNDS)]
         wait_for_replication(eu)
         expected, last = bank.contents(), command("backup create", tmp_path)
-    assert backups[-1]["from_log"]
+    # Any one of them may be a walk that compacts the layers.
+    assert sum(backup["from_log"] for backup in backups) >= ROUNDS
     for backup in backups:
         restored_contents(tmp_path, backup["id"])
     assert restored_contents(tmp_path, last["id"]) == expected
