@@ -427,13 +427,16 @@ def test_clocks_that_step_together_are_followed(nodes: int, offset: int) -> None
         assert_keeps_time(ring, offset)
 
 
+@pytest.mark.long
 def test_the_idempotency_key_of_a_transaction_is_kept_for_a_day() -> None:
-    """The day starts when the transaction has released its keys, which may be after the clock's first step."""
+    """Its record counts until it is reaped."""
     with running(0) as ring:
         strong = ring.db.bucket("strong")
-        for offset, total in ((0, b"1"), (24 * HOUR - 10 * MINUTE, b"1"), (48 * HOUR, b"2")):
+        ring.run("settings set reap.after 3s --force")
+        for offset, total in ((0, b"1"), (0, b"1"), (24 * HOUR - 10 * MINUTE, b"1"), (25 * HOUR, b"2")):
             ring.nodes[0].clock.offset = offset
-            wait_for_gauge(ring.nodes[0], 0)
+            audits = ring.metric("reap_audits_total")
+            wait_for(lambda audits=audits: ring.metric("reap_audits_total") >= audits + 4)
             ring.db.transaction(idempotency_key="order").increment(strong, "total").commit()
             assert strong.get_value("total") == total
 
