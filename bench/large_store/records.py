@@ -1,7 +1,7 @@
 """Generates, loads and verifies records.
 
-Records are loaded as the very lines that a dump prints. A count and a sum of checksums therefore verify every replica,
-in any order and without parsing."""
+Records are loaded as the very lines that a dump prints, apart from its marks of completeness. A count and a sum of
+checksums therefore verify every replica, in any order and without parsing."""
 
 import subprocess
 from array import array
@@ -82,7 +82,8 @@ def _dump(binary: str, directory: Path) -> tuple[Digest, list[bytes]]:
     digest, written, prefix = Digest(), [], f'{{"bucket":"{WRITTEN}"'.encode()
     with subprocess.Popen([binary, "kv", "dump", f"--data={directory}"], stdout=subprocess.PIPE) as dump:
         assert dump.stdout
-        while lines := dump.stdout.readlines(1 << 20):
+        while marked := dump.stdout.readlines(1 << 20):
+            lines = [line.translate(None, b" \t") for line in marked]
             digest.add(lines)
             written += [line for line in lines if line.startswith(prefix)]
     if dump.returncode != 0:

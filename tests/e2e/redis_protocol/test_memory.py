@@ -1,6 +1,7 @@
 """The proxy's resident memory stays near its limit, whatever the shape of the requests."""
 
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -76,7 +77,14 @@ def test_a_request_that_gets_no_memory_is_refused_in_its_place(cluster: Cluster)
         call, *hoarders = (stack.enter_context(proxy.connect()) for _ in range(18))
         for hoarder in hoarders:
             hoarder.socket.sendall(unfinished)
-        wait_until(lambda: proxy.metric("buffered_bytes") >= len(hoarders) * (30 << 20))
+
+        def has_read_all() -> bool:
+            """Otherwise a hoarder would run out of memory too, and free its share."""
+            before = proxy.metric("buffered_bytes")
+            time.sleep(1)
+            return proxy.metric("buffered_bytes") == before >= len(hoarders) * (30 << 20)
+
+        wait_until(has_read_all)
         replies = call.pipeline([["INCR", "n"], ["SET", "n", "x" * (8 << 20), "GET"], ["PING"]])
         assert (replies[0], replies[1].code, replies[2]) == (1, "OOM", "PONG")
         assert call("GET", "n") == b"1"

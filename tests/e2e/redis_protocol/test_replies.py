@@ -3,6 +3,7 @@
 import random
 import shutil
 import time
+from itertools import cycle
 
 import pytest
 from cluster import Cluster
@@ -44,7 +45,7 @@ class Commands:
         # Redis checks the expiry of GETEX only for a string, and Valkey always.
         self.getex_options = "PERSIST NX" + " EX PX EXAT PXAT" * is_valkey
         self.random = random.Random(seed)
-        self.hours = iter(self.random.sample(range(1, 1_000_000), 500_000))
+        self.hours = cycle(self.random.sample(range(1, 1_000_000), 500_000))
 
     def some(self, items, most=3):
         return self.random.choices(items, k=self.random.randint(1, most))
