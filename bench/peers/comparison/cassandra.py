@@ -11,6 +11,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+import install
 from cases import Store
 from nodes import Nodes, starting
 from servers import HOST, ServerError, free_ports
@@ -86,11 +87,10 @@ def find(named: Path | None) -> Cassandra | None:
     if home is None:
         return None
     jars = [jar for name in ("apache-cassandra", "cassandra-all") for jar in Path(home).absolute().glob(f"lib/{name}-5.*.jar")]
-    java = shutil.which("java")
-    if jars and java:
-        return Cassandra(java, jars[0])
+    if jars:
+        return Cassandra(str(install.java()), jars[0])
     if named:
-        raise ServerError("--cassandra: java is not installed" if jars else f"--cassandra: {named}/lib has no jar of Cassandra 5")
+        raise ServerError(f"--cassandra: {named}/lib has no jar of Cassandra 5")
     return None
 
 

@@ -102,10 +102,10 @@ class Cluster(ABC):
 
 
 class Quorate(Cluster):
-    def __init__(self, folder: Path, program: Path, client: str, count: int, version: int = 5) -> None:
+    def __init__(self, folder: Path, program: Path, client: str, count: int) -> None:
         self.clients = (client,)
         self.program, ports = str(program), free_ports(count)
-        commands = servers.quorate_commands(program, ports, folder, version)
+        commands = servers.quorate_commands(program, ports, folder)
         with starting("quorate-3", commands, ports, folder) as nodes:
             super().__init__(nodes, folder, output([self.program, "--version"]).strip())
         self.secret = tomllib.loads((folder / f"{ports[0]}.toml").read_text())["cluster"]["secret"]

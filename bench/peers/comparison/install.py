@@ -1,4 +1,4 @@
-"""Installs etcd and Cassandra below the Cargo target directory, on first use."""
+"""Installs etcd, Cassandra and its Java below the Cargo target directory, on first use."""
 
 import os
 import shutil
@@ -13,12 +13,17 @@ def etcd() -> None:
         os.environ["PATH"] += f"{os.pathsep}{conda('etcd', '3.4', 'etcd').parent}"
 
 
+def java() -> Path:
+    """Cassandra 5 does not start on a newer one."""
+    return conda("openjdk", "17", "java")
+
+
 def cassandra() -> Path:
     """Returns a folder with Cassandra's jars from Maven Central in lib/."""
     folder, project = TOOLS / "cassandra", ROOT / "bench/peers/cassandra.xml"
     if not up_to_date(folder, project):
         if not shutil.which("mvn"):
-            raise BuildError("Cassandra needs Java 17 and Maven: apt-get install openjdk-17-jre-headless maven")
+            raise BuildError("Cassandra needs Maven: apt-get install maven")
         shutil.rmtree(folder, ignore_errors=True)
         copy = ["dependency:copy-dependencies", f"-DoutputDirectory={folder}/lib"]
         step("Cassandra", ["mvn", "--quiet", "--batch-mode", "--file", str(project), *copy])

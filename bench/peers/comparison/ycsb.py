@@ -40,8 +40,6 @@ LOAD_TIMEOUT_S = 7200.0
 # With --memory, the values add up to this multiple of it, which only these stores can hold.
 DATA_PER_MEMORY = 5
 DISK_SYSTEMS = ["quorate", "cassandra"]
-# The newest cluster version that release 0.4.0 knows.
-BASELINE_VERSION = 4
 # Quorate takes a suspension for a stall, so its puts read first until the nodes have synced.
 SETTLE_S = 3.0
 
@@ -167,12 +165,10 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
     machine = programs.machine(scratch)
     results.data["machine"] = {"cpus": machine.pop("processors"), "cpu": machine.pop("processor"), **machine}
     count = 1 if options.memory else options.nodes
-    baseline = programs.Programs(*(path.absolute() for path in options.baseline)) if options.baseline else built
     starters: dict[str, Callable[[Path], clusters.Cluster]] = {
         "quorate": lambda folder: clusters.Quorate(folder, built.quorate, "quorate", count),
         "quorate-one": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-one", count),
         "quorate-split": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-split", count),
-        "baseline": lambda folder: clusters.Quorate(folder, baseline.quorate, "quorate", count, BASELINE_VERSION),
         "valkey": clusters.Valkey,
         "etcd": clusters.Etcd,
         "cassandra": lambda folder: clusters.Cassandra(folder, count, options.memory),
@@ -200,14 +196,15 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
             return starters[system](scratch / system)
 
     if "cassandra" in options.systems:
-        # Maven must not run within a store's memory limit.
+        # Installers must not run within a store's memory limit.
         install.cassandra()
+        install.java()
     for system in options.systems:
         (scratch / system).mkdir()
         with dropping_on_failure(system):
             cluster = start(system)
             stack.callback(cluster.destroy)
-            runners[system] = Runner(cluster, baseline if system == "baseline" else built, options)
+            runners[system] = Runner(cluster, built, options)
             with cluster.resumed():
                 rates = runners[system].prepare(sorted({case.split()[1] for cases in options.phases for case in cases}))
             about = {"version": cluster.version, "records": options.records, "warm_up_per_second": rates}
@@ -233,8 +230,7 @@ def parse() -> argparse.Namespace:
     add("--report", action="store_true", help="only print the tables of --results")
     add("--chart", type=Path, metavar="FILE", help="also draw the results as SVG")
     add("--only", action="append", metavar="WORD", help="cases with this in their name: latency, 'kill A', 'kill 1'")
-    add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=[s for s in SYSTEMS if s != "baseline"])
-    add("--baseline", nargs=2, type=Path, metavar=("NODE", "GENERATOR"), help="adds these builds of release 0.4.0")
+    add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=list(SYSTEMS))
     add("--nodes", type=positive(int), default=3, help="of Quorate, for throughput and latency (default: 3)")
     add("--value-bytes", type=positive(int), default=RECORD_BYTES, help=f"(default: {RECORD_BYTES})")
     add("--rounds", type=positive(int), default=3, help="(default: 3)")
@@ -255,9 +251,7 @@ def parse() -> argparse.Namespace:
     if parser.parse_args().quick:
         parser.set_defaults(rounds=1, seconds=0.3, warm_up=0.1, records=1100, in_flight=4, rate=100.0)
     options = parser.parse_args()
-    if "baseline" in options.systems and not options.baseline:
-        parser.error("the system baseline needs --baseline")
-    options.systems = list(dict.fromkeys([*options.systems, *(["baseline"] if options.baseline else [])]))
+    options.systems = list(dict.fromkeys(options.systems))
     wanted = [set(words.lower().split()) for words in options.only or (QUICK_CASES if options.quick else [""])]
     if options.memory and not set(options.systems) <= set(DISK_SYSTEMS):
         parser.error(f"--memory is only for {' and '.join(DISK_SYSTEMS)}")

@@ -13,7 +13,6 @@ SYSTEMS = {
     "quorate": "Quorate",
     "quorate-one": "Quorate one",
     "quorate-split": "Quorate split",
-    "baseline": "Baseline",
     "valkey": "Valkey",
     "etcd": "etcd",
     "cassandra": "Cassandra",
