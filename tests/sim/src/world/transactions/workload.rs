@@ -87,6 +87,8 @@ impl World {
             4 => workload.latest.clone(),
             _ => None,
         };
+        // The key of a commit that only checks is kept for a minute, which wrong clocks can end at once.
+        let repeat = repeat.filter(|commit| !(self.plan.has_wrong_clocks() && only_checks(commit)));
         self.figures.sometimes.transaction_repeats += u64::from(repeat.is_some());
         repeat
     }
@@ -147,4 +149,9 @@ impl World {
             }
         }
     }
+}
+
+fn only_checks(commit: &Operation) -> bool {
+    let Action::Commit { transaction, .. } = &commit.action else { return false };
+    transaction.parts.iter().all(|part| part.write == PartWrite::Nothing)
 }
