@@ -66,6 +66,11 @@ def test_the_tests_and_the_packages_reuse_the_build_of_cargo_run():
 
 
 @pytest.mark.long
+def test_the_first_build_prints_no_warning():
+    assert "warning" not in run("cargo", "build", "--locked", "--bin=quorate").stderr
+
+
+@pytest.mark.long
 def test_the_example_in_the_readme_runs(packages, tmp_path):
     build, _, install = block("README.md", "sh", "pip install").partition("\n")
     assert build == "packaging/build --dev python"
