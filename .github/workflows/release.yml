@@ -34,7 +34,9 @@ jobs:
         with:
           persist-credentials: false
       - name: Check that the oldest supported Rust compiles the workspace
-        run: tests/repo/oldest-rust
+        run: |
+          version="$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+          rustup run --install "$version" cargo check --workspace --all-targets --locked
 
   build:
     name: ${{ matrix.target }}

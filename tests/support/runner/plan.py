@@ -265,7 +265,6 @@ class Plan:
         yield self._clippy("--workspace", "--features=quorate-sim/bugs")
         # Without micromamba it compiles cargo-deny first.
         yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
-        yield Job("lint: oldest Rust", ["tests/repo/oldest-rust"], Lane.CARGO, is_long=True)
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
         # For the simulator alone, its dependencies would be compiled again with fewer features.
         failpoints = [*CARGO_TEST, "--features", "quorate-sim/bugs", "--test", "failpoints"]
