@@ -66,10 +66,11 @@ class Pool:
                             yield started
                 on_poll(running, sum(map(len, waiting.values())))
                 time.sleep(POLL_SECONDS)
+                now = time.monotonic()
                 if any(one.job.lane is Lane.CLUSTER for one in running):
-                    self._last_cluster_job = time.monotonic()
+                    self._last_cluster_job = now
                 for one in list(running):
-                    if finished := self._reap(one):
+                    if finished := self._reap(one, now):
                         running.remove(one)
                         yield finished
         finally:
@@ -100,8 +101,8 @@ class Pool:
             return Finished(job, [Result(job.name, Outcome.FAILED, f"it did not start: {error}")])
         return Running(job, process, log, started)
 
-    def _reap(self, running: Running) -> Finished | None:
-        job, seconds = running.job, time.monotonic() - running.started
+    def _reap(self, running: Running, now: float) -> Finished | None:
+        job, seconds = running.job, now - running.started
         starved = 0.0 if job.lane is Lane.CLUSTER else max(0.0, self._last_cluster_job - running.started)
         is_late = seconds - starved > self._timeout_seconds
         if is_late:
