@@ -80,6 +80,7 @@ EXPECTED = (
     "index_building",
     "request_timeout",
     "TRYAGAIN",
+    "UNAVAILABLE",
     "INDOUBT",
 )
 # From the second to the last quarter of a run, a resource may grow by this factor, plus an allocation step.
