@@ -19,10 +19,13 @@ def write_image(archive: Path, tag: str, program: str, *arguments: str) -> None:
     layer = tar(
         {f"usr/bin/{name}": Path(program).read_bytes(), "etc/nsswitch.conf": b"hosts: files dns\n", **libraries}
     )
+    # The image has no ld.so.cache, and a compiler's runtime may be outside the default folders.
+    folders = ":".join(sorted({f"/{Path(path).parent}" for path in libraries}))
+    environment = ["PATH=/usr/bin", f"LD_LIBRARY_PATH={folders}"]
     config = {
         "os": "linux",
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
-        "config": {"Entrypoint": [name, *arguments], "Env": ["PATH=/usr/bin"], "User": "65532:65532"},
+        "config": {"Entrypoint": [name, *arguments], "Env": environment, "User": "65532:65532"},
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
     }
     manifest = [{"Config": "config.json", "RepoTags": [tag], "Layers": ["layer.tar"]}]
