@@ -108,7 +108,9 @@ class Cluster:
     def open(self, count: int, *options: str) -> None:
         """Starts the founding members, with their data if the folder has it."""
         members = ",".join(f'{{name="n{n}",address="127.0.0.1:{BASE_PORT + n}"}}' for n in range(1, count + 1))
-        self.start([self.add(f"--set=cluster.members=[{members}]", *options) for _ in range(count)])
+        # Without a version, the founders would reorder their owners during the first measurements.
+        founding = f"--set=cluster.members=[{members}]", "--set=cluster.version=5"
+        self.start([self.add(*founding, *options) for _ in range(count)])
 
     def add(self, *options: str) -> Node:
         """Adds a node without starting it."""

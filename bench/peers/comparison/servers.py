@@ -126,7 +126,8 @@ def etcd_commands(ports: Sequence[int], peer_ports: Sequence[int], folder: Path)
 
 
 def quorate_commands(program: Path, ports: Sequence[int], folder: Path) -> list[list[str]]:
-    """A ring with default settings: N = 3, W = 2 as soon as it has three nodes."""
+    """A ring with default settings: N = 3, W = 2 as soon as it has three nodes. Without a version, the founders would
+    reorder their owners during the first measurements."""
     secret = secrets.token_hex(32)
     members = "".join(
         f'  {{ name = "n{port}", address = "{HOST}:{port}", zone = "{zone}", weight = 100 }},\n'
@@ -137,7 +138,7 @@ def quorate_commands(program: Path, ports: Sequence[int], folder: Path) -> list[
         configuration = folder / f"{port}.toml"
         configuration.write_text(
             f'name = "n{port}"\nlisten = "{HOST}:{port}"\ndata = "{folder / str(port)}"\n'
-            f'[cluster]\nname = "bench"\nsecret = "{secret}"\nreplicas = {min(3, len(ports))}\n'
+            f'[cluster]\nname = "bench"\nsecret = "{secret}"\nversion = 5\nreplicas = {min(3, len(ports))}\n'
             f"members = [\n{members}]\n"
         )
         configuration.chmod(0o600)
