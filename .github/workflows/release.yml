@@ -95,8 +95,8 @@ jobs:
       - name: Install the packages and start a cluster on Alpine
         if: endsWith(matrix.target, '-musl')
         run: |
-          docker run --rm --volume "$PWD:/source:ro" alpine:3.22 \
-            sh -ec 'apk add npm python3; /source/packaging/smoke-test /source/dist'
+          docker run --rm --volume "$PWD:/source:ro" node:26-alpine \
+            sh -ec 'apk add python3; /source/packaging/smoke-test /source/dist'
 
       - name: Start the Compose cluster
         if: runner.os == 'Linux'
