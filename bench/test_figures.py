@@ -82,7 +82,7 @@ def test_a_result_from_another_machine_is_refused(run, tmp_path):
             run(*arguments)
 
 
-@pytest.mark.parametrize("command", ["bench/peers/ycsb --help", "cargo --version"])
+@pytest.mark.parametrize("command", ["bench/peers/ycsb --help", "$SIMULATION 10 10"])
 def test_compiled_programs_must_have_the_commit_of_the_server(run, capsys, command):
     FIGURES["SECTIONS"]["one"] = command
     with pytest.raises(SystemExit, match="failed: one"):

@@ -26,6 +26,16 @@ class Binaries:
 
 
 def compile_for(platform: Platform) -> Binaries:
+    return binaries_in(compile_optimized(platform), platform)
+
+
+def compile_beside(platform: Platform, crate: str) -> Path:
+    """Compiles the program of another crate, with the very libraries that are in the packages."""
+    return compile_optimized(platform, f"--package={crate}", f"--bin={crate}") / crate
+
+
+def compile_optimized(platform: Platform, *options: str) -> Path:
+    """Returns the folder of the outputs."""
     if not Path(run("rustc", "--print", "target-libdir", "--target", platform.triple).strip()).is_dir():
         raise BuildError(f"the Rust target is not installed; run: rustup target add {platform.triple}")
     cargo_home = os.environ.get("CARGO_HOME") or Path.home() / ".cargo"
@@ -53,8 +63,8 @@ def compile_for(platform: Platform) -> Binaries:
     # This overrides the user's RUSTFLAGS, which could tie the packages to the local CPU.
     env["CARGO_ENCODED_RUSTFLAGS"] = "\x1f".join(flags)
     command += ["--locked", "--profile", "dist", *(f"--package={crate}" for crate in CRATES)]
-    run(*command, env=env)
-    return binaries_in(TARGET_DIRECTORY / platform.triple / "dist", platform)
+    run(*command, *options, env=env)
+    return TARGET_DIRECTORY / platform.triple / "dist"
 
 
 def compile_unoptimized(host: Platform) -> Binaries:
