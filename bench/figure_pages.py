@@ -5,7 +5,7 @@ Verdicts such as "slower" are computed too, so that they can't outlive their fig
 import json
 import re
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any, TypedDict
@@ -17,6 +17,7 @@ from ycsb_results import SYSTEMS, THROUGHPUT, Results, table, tail
 PAGES = ("README.md", "bench/README.md", "tests/sim/scale/README.md")
 CHART = "docs/images/ycsb.svg"
 BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
+MEMORY_BLOCKS = frozenset({"memory", "memory-headline"})
 PEERS = ("valkey", "etcd")
 INTERFACES = {
     "rust": "Rust",
@@ -42,23 +43,41 @@ class Result(TypedDict):
 def write(results: dict[str, Result], root: Path) -> None:
     ycsb = merged(results["ycsb"], results["failures"])
     blocks = {name: f"{shell(result['command'])}\n\n{body(name, result)}" for name, result in results.items()}
-    slow, memory = merged(results["slow-flushes"]), merged(results["memory"])
-    blocks["headline"] = headline(ycsb, slow, memory)
-    peers = f"{', '.join(peer_name(ycsb, peer) for peer in PEERS)} and {peer_name(memory, 'cassandra')}"
+    blocks["headline"] = headline(ycsb, merged(results["slow-flushes"]))
+    peers = " and ".join(peer_name(ycsb, peer) for peer in PEERS)
     blocks["environment"] = f"{label(results['ycsb'])}\n* Other stores: {peers}"
     blocks |= scale(results["scale"])
-    files = {page: fill((root / page).read_text(), blocks) for page in PAGES} | {CHART: ycsb_chart.draw(ycsb)}
+    files = {page: fill((root / page).read_text(), blocks, MEMORY_BLOCKS) for page in PAGES}
+    save(files | {CHART: ycsb_chart.draw(ycsb)}, root)
+
+
+def write_memory(result: Result, root: Path) -> None:
+    """Writes the comparison with Cassandra, and leaves all other figures as they are."""
+    ycsb = merged(result)
+    peer = peer_name(ycsb, "cassandra")
+    medians = [median(ratios_to(ycsb, "cassandra", case)) for case in THROUGHPUT if case in ycsb.data["cases"]]
+    blocks = {
+        "memory": f"{shell(result['command'])}\n\n{label(result)}\n* Other store: {peer}\n\n{body('memory', result)}",
+        "memory-headline": f"On one node with data five times its memory, Quorate has {span(medians)} times the"
+        f" throughput of {peer}.",
+    }
+    pages = {page: (root / page).read_text() for page in PAGES}
+    others = {block[2] for text in pages.values() for block in BLOCK.finditer(text)} - MEMORY_BLOCKS
+    save({page: fill(text, blocks, others) for page, text in pages.items()}, root)
+
+
+def save(files: dict[str, str], root: Path) -> None:
     for name, text in files.items():
         if text != (root / name).read_text():
             (root / name).write_text(text)
             print(f"wrote {name}")
 
 
-def fill(page: str, blocks: dict[str, str]) -> str:
+def fill(page: str, blocks: dict[str, str], kept: Collection[str] = ()) -> str:
     def replace(block: re.Match[str]) -> str:
-        if block[2] not in blocks or block[0].count("<!-- figures:") > 1:
+        if block[2] not in {*blocks, *kept} or block[0].count("<!-- figures:") > 1:
             raise SystemExit(f"{block[1].strip()} names no section, or has no end. The pages are unchanged.")
-        return f"{block[1]}\n{blocks[block[2]].strip()}\n\n{block[3]}"
+        return block[0] if block[2] in kept else f"{block[1]}\n{blocks[block[2]].strip()}\n\n{block[3]}"
 
     return BLOCK.sub(replace, page)
 
@@ -157,10 +176,10 @@ def scale(result: Result) -> dict[str, str]:
     return tables | {"scale": f"{shell(result['command'])}\n\n{label(result)}"}
 
 
-def headline(ycsb: Results, slow: Results, memory: Results) -> str:
+def headline(ycsb: Results, slow: Results) -> str:
     def row(results: Results, peer: str, setting: str = "") -> list[str]:
         ratios = [ratios_to(results, peer, f"throughput {workload}") for workload in "ABCE"]
-        return [peer_name(results, peer) + setting, *(verdict(median(rounds)) if rounds else "" for rounds in ratios)]
+        return [peer_name(results, peer) + setting, *(verdict(median(rounds)) for rounds in ratios)]
 
     def worst(system: str) -> str:
         cases = [case for fault in ("kill A", "freeze A") for case in ycsb.ranked(fault, system)]
@@ -168,12 +187,7 @@ def headline(ycsb: Results, slow: Results, memory: Results) -> str:
         failed = sum(ycsb.failed(case, system, "all") for case in cases)
         return f"{tail(slowest)} ms on {SYSTEMS[system]}" + (f" ({failed:,} operations failed)" if failed else "")
 
-    rows = [
-        row(ycsb, "valkey"),
-        row(slow, "valkey", ", with 2 ms flushes"),
-        row(ycsb, "etcd"),
-        row(memory, "cassandra", ", one node, data 5\N{MULTIPLICATION SIGN} memory"),
-    ]
+    rows = [row(ycsb, "valkey"), row(slow, "valkey", ", with 2 ms flushes"), row(ycsb, "etcd")]
     lines = table(["YCSB, compared with", "50% updates", "5% updates", "reads", "scans"], rows)
     tails = f"{worst('quorate')}, {' and '.join(map(worst, PEERS))}"
     return "\n".join([*lines, f"With one node killed or frozen, the worst p99.9 latency is {tails}."])

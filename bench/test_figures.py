@@ -63,6 +63,22 @@ def test_a_failed_section_stops_publication_but_not_the_other_sections(run):
         run("--write")
 
 
+def test_the_comparison_with_cassandra_and_the_other_sections_do_not_wait_for_each_other(run, monkeypatch):
+    alone = []
+    monkeypatch.setattr(pages, "write_memory", lambda result, _: alone.append(result["output"]))
+    monkeypatch.setattr(pages, "body", lambda *_: "")
+    FIGURES["SECTIONS"]["memory"] = "echo measured"
+    with pytest.raises(SystemExit, match="0"):
+        run("memory")
+    assert alone == ["measured\n"]
+    (FIGURES["RESULTS"] / "memory.json").unlink()
+    written = []
+    monkeypatch.setattr(pages, "write", lambda results, _: written.extend(results))
+    with pytest.raises(SystemExit, match="0"):
+        run("one", "two")
+    assert sorted(written) == ["one", "two"] and len(alone) == 1
+
+
 @pytest.mark.parametrize(
     ("version", "reason"), [("0.3.0 (bbbb)", "commit aaaa"), ("0.3.0 (aaaa) ", "SHA-256"), ("0.3.0", "debug build")]
 )
@@ -134,16 +150,21 @@ def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
             tally = {"operations": rate, "elapsed_ns": 1e9, "in_flight": 64, "rate": 3200, "invalid": 0}
             tally |= {"buckets": [[bucket, 32_000]], "errors": 7 * (bucket == TWO_MS)}
             ycsb.add(case, system, 0, tally | {"write_buckets": [], "write_errors": 0})
+    blocks = "headline", "memory-headline"
     for name in (*pages.PAGES, pages.CHART):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text("<!-- figures: headline -->\n<!-- end -->")
+        (tmp_path / name).write_text("".join(f"<!-- figures: {it} -->\n<!-- end -->\n" for it in blocks))
     result, memory = section(ycsb, "quorate valkey etcd"), section(ycsb, "quorate cassandra", omitted="throughput E")
-    results = {"ycsb": result, "failures": result, "slow-flushes": result, "memory": memory, "scale": SCALE}
+    results = {"ycsb": result, "failures": result, "slow-flushes": result, "scale": SCALE}
+    # Neither may undo the other.
+    pages.write_memory(memory, tmp_path)
     pages.write(results, tmp_path)
+    written = (tmp_path / "README.md").read_text()
+    pages.write_memory(memory, tmp_path)
 
     readme, chart = ((tmp_path / name).read_text() for name in ("README.md", pages.CHART))
     assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | about level, 1.11" in readme
-    assert re.search(r"\| Cassandra 1.2,[^|]+(\| \*\*faster\*\*, 2.00. ){3}\|  \|", readme)
+    assert readme == written and "2.00 times the throughput of Cassandra 1.2" in readme
     assert "2.0 ms on Quorate (7 operations failed), 1.0 ms on Valkey and 1,000 ms on etcd" in readme
     assert chart.count(">2.0*<") == chart.count(">1,000<") == 1
     assert chart.index("killed, worst") < chart.index(">1,000<") < chart.index("frozen, best")
