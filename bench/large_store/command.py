@@ -25,7 +25,7 @@ from statistics import median
 import harness
 
 from . import memory, phases, records, requests, single_node
-from .nodes import Cluster, store_bytes
+from .nodes import Cluster, discard_watch_logs, store_bytes
 from .phases import Figures
 
 KEYS = 20_000_000
@@ -145,6 +145,7 @@ def load_once(binary: str, folder: Path, keys: int, value_bytes: int) -> records
             phases.stop_reaping(cluster)
             records.load(cluster, records.generate(records.LOADED, keys, value_bytes=value_bytes), digest)
             cluster.stop(cluster.members)
+        discard_watch_logs(folder)
         saved.write_text(json.dumps(asdict(digest)))
     return records.Digest(**json.loads(saved.read_text()))
 

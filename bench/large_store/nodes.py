@@ -181,5 +181,11 @@ class Cluster:
         return [self.binary, *arguments, f"--endpoints={self.members[0].address}", "--timeout=30s"]
 
 
+def discard_watch_logs(folder: Path) -> None:
+    """Nodes that are loaded without a memory limit save larger logs than they ever would with one."""
+    for log in folder.glob("*/data/recent-writes"):
+        log.unlink()
+
+
 def store_bytes(data: Path) -> int:
     return sum(file.stat().st_size for file in data.glob("data/shard-*/data.mdb"))

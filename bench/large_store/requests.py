@@ -5,7 +5,7 @@ from pathlib import Path
 
 from . import memory, records
 from .clients import Load
-from .nodes import Cluster
+from .nodes import Cluster, discard_watch_logs
 from .phases import Figures, stop_reaping
 
 IN_FLIGHT = 16
@@ -46,6 +46,7 @@ def cold(setup: Setup) -> Figures:
         stop_reaping(cluster)
         records.load(cluster, records.generate(records.LOADED, keys), records.Digest())
         cluster.stop(cluster.members)
+    discard_watch_logs(setup.folder)
     memory.evict(setup.folder)
     with Cluster(setup.binary, setup.folder, setup.limit) as cluster:
         cluster.open(1, *options)
