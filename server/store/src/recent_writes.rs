@@ -5,7 +5,7 @@
 
 use std::{
     fs,
-    io::{self, Write},
+    io::{self, Read, Write},
     path::Path,
     sync::{Arc, OnceLock},
     time::Instant,
@@ -37,6 +37,9 @@ const FILE: &str = "recent-writes";
 /// Format version of the file. Must change whenever the log's encoding does. A file of another format fails its
 /// checksum.
 const FORMAT: u64 = 1;
+
+/// A saved log exceeds its size limit by less than this, for its header and its empty buckets.
+const FILE_OVERHEAD_BYTES: usize = 1 << 20;
 
 /// A write that is durable on this node.
 #[derive(Clone, Debug)]
@@ -125,20 +128,22 @@ impl RecentWrites {
     /// not know the file may have run since. To be called before the first write, because it deletes the file durably.
     pub(crate) fn load(&self, folder: &Path, positions: impl Iterator<Item = u64>) -> Result<(), OpenError> {
         let path = folder.join(FILE);
-        let saved = fs::read(&path);
+        // A log from a run with more memory could exhaust this one's. It is cut short here, and so fails its checksum.
+        let (mut bytes, file_bytes_max) = (Vec::new(), self.bytes_max.saturating_add(FILE_OVERHEAD_BYTES) as u64);
+        let saved = fs::File::open(&path).and_then(|file| file.take(file_bytes_max).read_to_end(&mut bytes));
         match fs::remove_file(&path) {
             Ok(()) => filesystem::sync_directory(folder)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(OpenError::io(path, "could not delete the saved watch log")(error)),
         }
-        let log = saved.ok().and_then(|bytes| {
+        let log = saved.ok().and_then(|_| {
             let (content, sum) = bytes.split_last_chunk::<8>()?;
             (checksum(content, positions) == *sum).then(|| WriteLog::decode(content, self.bytes_max))?
         });
         match log {
             Some(log) if self.is_on() => *self.log.lock() = log,
             Some(_) => {}
-            None => tracing::info!("the saved watch log is outdated or damaged; starting a new one"),
+            None => tracing::info!("the saved watch log is outdated, damaged or too large; starting a new one"),
         }
         Ok(())
     }
@@ -332,5 +337,19 @@ mod tests {
         bytes[9] ^= 1;
         fs::write(folder.join(FILE), bytes).unwrap();
         assert_eq!(id_after_start(folder, [3, 4]), 8, "the file is damaged");
+    }
+
+    #[test]
+    fn a_full_log_is_continued_with_the_same_limit_and_not_loaded_with_a_far_lower_one() {
+        let (directory, full) = (tempfile::tempdir().unwrap(), RecentWrites::new(7, 4 << 20, true));
+        for number in 0..5_000 {
+            full.append(written(&full, &Address::new("inbox".into(), format!("{number:01000}").into())));
+        }
+        for (bytes_max, id) in [(4 << 20, 7), (1 << 20, 8)] {
+            full.save(directory.path(), [3].into_iter());
+            let log = RecentWrites::new(8, bytes_max, false);
+            log.load(directory.path(), [3].into_iter()).unwrap();
+            assert_eq!(log.id(), id);
+        }
     }
 }
