@@ -8,6 +8,8 @@ from typing import Any
 from .nodes import Cluster
 from .records import VALUE_BYTES
 
+EXIT_FAILED_OPERATIONS = 5
+
 
 class Load:
     """Uniform gets or puts, which have begun when the constructor returns. Without a rate, the loop is closed."""
@@ -48,9 +50,11 @@ class Load:
             messages += line
 
     def result(self) -> Any:
-        """Waits for the count, rate and latencies. Exits if any operation has failed."""
-        self._cluster.finish(self._process)
+        """Waits for the count, rate and latencies. Counts the operations that nodes refused for lack of memory or of disk
+        speed, and exits if any other has failed."""
+        self._cluster.finish(self._process, also=EXIT_FAILED_OPERATIONS)
         measured = json.loads(self._report.read_text())["measured"]
+        self._cluster.outcomes.update(succeeded=measured["operations"], refused=measured["errors"].pop("overloaded", 0))
         if failures := {name: measured[name] for name in ("errors", "wrong", "unfinished") if measured[name]}:
             raise SystemExit(f"{self._kind} failed: {failures}")
         return measured | measured[self._kind]

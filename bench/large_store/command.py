@@ -5,8 +5,9 @@
     bench/size cluster --scale 0.1 --only outage join
 
 Each binary loads its directories once, and they stay in --keep until you delete them. Each turn runs on a copy, and
-ends by verifying every replica. The run fails if an operation fails, a replica is wrong, or a node is killed for
-exceeding its memory limit. Needs Linux and permission to create cgroups. bench/README.md describes the phases."""
+ends by verifying every replica. The run fails if an operation fails other than with `overloaded`, a replica is wrong, or
+a node is killed for exceeding its memory limit. Needs Linux and permission to create cgroups. bench/README.md describes
+the phases."""
 
 import argparse
 import fcntl
@@ -123,6 +124,8 @@ def measure_cluster(options: argparse.Namespace, binary: str, loaded: Path, fold
         for name, phase in phases.PHASES.items():
             if name in options.only:
                 yield from prefixed(name, phase(turn))
+        yield "clients: operations that succeeded", cluster.outcomes["succeeded"]
+        yield "clients: operations refused as overloaded", cluster.outcomes["refused"]
         phases.sync(cluster)
         cluster.stop(cluster.members)
         for node in cluster.nodes:
@@ -169,4 +172,4 @@ def report(versions: list[str], results: list[list[dict[str, float]]]) -> None:
 
 
 def number(value: float) -> str:
-    return "too short to measure" if math.isnan(value) else f"{value:,.{0 if value >= 100 else 2}f}"
+    return "too short to measure" if math.isnan(value) else f"{value:,.{2 if 0 < value < 100 else 0}f}"

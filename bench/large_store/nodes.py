@@ -6,6 +6,7 @@ import re
 import socket
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
@@ -96,6 +97,8 @@ class Cluster:
         self.members: list[Node] = []
         # Includes nodes that were replaced.
         self.nodes: list[Node] = []
+        # The operations of all client loads.
+        self.outcomes: Counter[str] = Counter()
         self._cleanup = ExitStack()
         folder.mkdir(parents=True, exist_ok=True)
 
@@ -170,10 +173,10 @@ class Cluster:
         """The JSON output of a short command."""
         return json.loads(harness.output(self._command([*arguments, "--output=json"]), TIMEOUT_SECONDS))
 
-    def finish(self, process: subprocess.Popen[bytes]) -> None:
-        """Waits until a command has succeeded."""
+    def finish(self, process: subprocess.Popen[bytes], also: int = 0) -> None:
+        """Waits until a command has succeeded, or has exited with `also`."""
         self.wait(f"{process.args!r} ends", lambda: process.poll() is not None)
-        if process.returncode != 0:
+        if process.returncode not in (0, also):
             details = process.stderr.read().decode() if process.stderr else ""
             raise SystemExit(f"{process.args!r} exited with {process.returncode}\n{details}")
 

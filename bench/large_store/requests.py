@@ -66,6 +66,7 @@ def cold(setup: Setup) -> Figures:
         reader.result()
         yield "median of cached gets beside them, microseconds", beside
         yield "that median / usual", beside / alone
+        yield "gets refused as overloaded", cluster.outcomes["refused"]
 
 
 PHASES = {"calls": calls, "cold": cold}
