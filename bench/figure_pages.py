@@ -14,10 +14,10 @@ import ycsb_chart
 from feature_costs.report import duration
 from ycsb_results import SYSTEMS, THROUGHPUT, Results, table, tail
 
-PAGES = ("README.md", "bench/README.md", "tests/sim/scale/README.md")
+RESULTS_PAGE = "bench/README.md"
+PAGES = ("README.md", RESULTS_PAGE, "tests/sim/scale/README.md")
 CHART = "docs/images/ycsb.svg"
 BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
-MEMORY_BLOCKS = frozenset({"memory", "memory-headline"})
 PEERS = ("valkey", "etcd")
 INTERFACES = {
     "rust": "Rust",
@@ -47,23 +47,17 @@ def write(results: dict[str, Result], root: Path) -> None:
     peers = " and ".join(peer_name(ycsb, peer) for peer in PEERS)
     blocks["environment"] = f"{label(results['ycsb'])}\n* Other stores: {peers}"
     blocks |= scale(results["scale"])
-    files = {page: fill((root / page).read_text(), blocks, MEMORY_BLOCKS) for page in PAGES}
+    files = {page: fill((root / page).read_text(), blocks, kept={"memory"}) for page in PAGES}
     save(files | {CHART: ycsb_chart.draw(ycsb)}, root)
 
 
 def write_memory(result: Result, root: Path) -> None:
     """Writes the comparison with Cassandra, and leaves all other figures as they are."""
-    ycsb = merged(result)
-    peer = peer_name(ycsb, "cassandra")
-    medians = [median(ratios_to(ycsb, "cassandra", case)) for case in THROUGHPUT if case in ycsb.data["cases"]]
-    blocks = {
-        "memory": f"{shell(result['command'])}\n\n{label(result)}\n* Other store: {peer}\n\n{body('memory', result)}",
-        "memory-headline": f"On one node with data five times its memory, Quorate has {span(medians)} times the"
-        f" throughput of {peer}.",
-    }
-    pages = {page: (root / page).read_text() for page in PAGES}
-    others = {block[2] for text in pages.values() for block in BLOCK.finditer(text)} - MEMORY_BLOCKS
-    save({page: fill(text, blocks, others) for page, text in pages.items()}, root)
+    about = f"{label(result)}\n* Other store: {peer_name(merged(result), 'cassandra')}"
+    block = f"{shell(result['command'])}\n\n{about}\n\n{body('memory', result)}"
+    page = (root / RESULTS_PAGE).read_text()
+    others = {found[2] for found in BLOCK.finditer(page)} - {"memory"}
+    save({RESULTS_PAGE: fill(page, {"memory": block}, others)}, root)
 
 
 def save(files: dict[str, str], root: Path) -> None:

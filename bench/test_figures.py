@@ -98,7 +98,7 @@ def test_a_result_from_another_machine_is_refused(run, tmp_path):
             run(*arguments)
 
 
-@pytest.mark.parametrize("command", ["bench/peers/ycsb --help", "$SIMULATION 10 10"])
+@pytest.mark.parametrize("command", ["bench/peers/ycsb --help", "quorate-scale 10 10"])
 def test_compiled_programs_must_have_the_commit_of_the_server(run, capsys, command):
     FIGURES["SECTIONS"]["one"] = command
     with pytest.raises(SystemExit, match="failed: one"):
@@ -150,7 +150,7 @@ def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
             tally = {"operations": rate, "elapsed_ns": 1e9, "in_flight": 64, "rate": 3200, "invalid": 0}
             tally |= {"buckets": [[bucket, 32_000]], "errors": 7 * (bucket == TWO_MS)}
             ycsb.add(case, system, 0, tally | {"write_buckets": [], "write_errors": 0})
-    blocks = "headline", "memory-headline"
+    blocks = "headline", "memory"
     for name in (*pages.PAGES, pages.CHART):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text("".join(f"<!-- figures: {it} -->\n<!-- end -->\n" for it in blocks))
@@ -159,12 +159,13 @@ def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
     # Neither may undo the other.
     pages.write_memory(memory, tmp_path)
     pages.write(results, tmp_path)
-    written = (tmp_path / "README.md").read_text()
+    written = (tmp_path / pages.RESULTS_PAGE).read_text()
     pages.write_memory(memory, tmp_path)
 
     readme, chart = ((tmp_path / name).read_text() for name in ("README.md", pages.CHART))
     assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | about level, 1.11" in readme
-    assert readme == written and "2.00 times the throughput of Cassandra 1.2" in readme
+    assert (tmp_path / pages.RESULTS_PAGE).read_text() == written
+    assert "Other store: Cassandra 1.2" in written and "| 2.00 (2.00) |" in written and "about level" in written
     assert "2.0 ms on Quorate (7 operations failed), 1.0 ms on Valkey and 1,000 ms on etcd" in readme
     assert chart.count(">2.0*<") == chart.count(">1,000<") == 1
     assert chart.index("killed, worst") < chart.index(">1,000<") < chart.index("frozen, best")
