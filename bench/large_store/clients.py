@@ -50,8 +50,8 @@ class Load:
             messages += line
 
     def result(self) -> Any:
-        """Waits for the count, rate and latencies. Counts the operations that nodes refused for lack of memory or of disk
-        speed, and exits if any other has failed."""
+        """Waits for the count, rate and latencies. They leave out the operations that were refused as `overloaded`,
+        which the cluster counts. Exits if any other has failed."""
         self._cluster.finish(self._process, also=EXIT_FAILED_OPERATIONS)
         measured = json.loads(self._report.read_text())["measured"]
         self._cluster.outcomes.update(succeeded=measured["operations"], refused=measured["errors"].pop("overloaded", 0))

@@ -5,9 +5,9 @@
     bench/size cluster --scale 0.1 --only outage join
 
 Each binary loads its directories once, and they stay in --keep until you delete them. Each turn runs on a copy, and
-ends by verifying every replica. The run fails if an operation fails other than with `overloaded`, a replica is wrong, or
-a node is killed for exceeding its memory limit. Needs Linux and permission to create cgroups. bench/README.md describes
-the phases."""
+ends by verifying every replica. The run fails if an operation fails other than with `overloaded`, a replica is wrong,
+or a node is killed for exceeding its memory limit. Needs Linux and permission to create cgroups. bench/README.md
+describes the phases."""
 
 import argparse
 import fcntl

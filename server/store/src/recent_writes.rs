@@ -38,8 +38,9 @@ const FILE: &str = "recent-writes";
 /// checksum.
 const FORMAT: u64 = 1;
 
-/// A saved log exceeds its size limit by less than this, for its header and its empty buckets.
-const FILE_OVERHEAD_BYTES: usize = 1 << 20;
+/// A log keeps its newest write whatever its size. With default limits, that write, the header and the empty buckets
+/// exceed twice the log's limit by less than this.
+const FILE_OVERHEAD_BYTES: u64 = 5 << 20;
 
 /// A write that is durable on this node.
 #[derive(Clone, Debug)]
@@ -129,7 +130,8 @@ impl RecentWrites {
     pub(crate) fn load(&self, folder: &Path, positions: impl Iterator<Item = u64>) -> Result<(), OpenError> {
         let path = folder.join(FILE);
         // A log from a run with more memory could exhaust this one's. It is cut short here, and so fails its checksum.
-        let (mut bytes, file_bytes_max) = (Vec::new(), self.bytes_max.saturating_add(FILE_OVERHEAD_BYTES) as u64);
+        let file_bytes_max = (self.bytes_max as u64).saturating_mul(2).saturating_add(FILE_OVERHEAD_BYTES);
+        let mut bytes = Vec::new();
         let saved = fs::File::open(&path).and_then(|file| file.take(file_bytes_max).read_to_end(&mut bytes));
         match fs::remove_file(&path) {
             Ok(()) => filesystem::sync_directory(folder)?,
@@ -340,12 +342,12 @@ mod tests {
     }
 
     #[test]
-    fn a_full_log_is_continued_with_the_same_limit_and_not_loaded_with_a_far_lower_one() {
-        let (directory, full) = (tempfile::tempdir().unwrap(), RecentWrites::new(7, 4 << 20, true));
-        for number in 0..5_000 {
+    fn a_full_log_is_continued_unless_the_limit_is_far_lower_now() {
+        let (directory, full) = (tempfile::tempdir().unwrap(), RecentWrites::new(7, 12 << 20, true));
+        for number in 0..12_000 {
             full.append(written(&full, &Address::new("inbox".into(), format!("{number:01000}").into())));
         }
-        for (bytes_max, id) in [(4 << 20, 7), (1 << 20, 8)] {
+        for (bytes_max, id) in [(12 << 20, 7), (4 << 20, 7), (2 << 20, 8)] {
             full.save(directory.path(), [3].into_iter());
             let log = RecentWrites::new(8, bytes_max, false);
             log.load(directory.path(), [3].into_iter()).unwrap();
