@@ -29,8 +29,6 @@ INTERFACES = {
 }
 # In the order in which the simulation prints them.
 SCALE_TABLES = ("scale-skewed", "scale-uniform", "scale-planner", "scale-connections", "scale-gossip")
-# On a shared machine, a round's ratio is often off by this factor.
-NOISE = 1.25
 
 
 class Result(TypedDict):
@@ -56,8 +54,9 @@ def write_memory(result: Result, root: Path) -> None:
     about = f"{label(result)}\n* Other store: {peer_name(merged(result), 'cassandra')}"
     block = f"{shell(result['command'])}\n\n{about}\n\n{body('memory', result)}"
     page = (root / RESULTS_PAGE).read_text()
-    others = {found[2] for found in BLOCK.finditer(page)} - {"memory"}
-    save({RESULTS_PAGE: fill(page, {"memory": block}, others)}, root)
+    if "memory" not in (names := {found[2] for found in BLOCK.finditer(page)}):
+        raise SystemExit(f"{RESULTS_PAGE} has no block for the section memory.")
+    save({RESULTS_PAGE: fill(page, {"memory": block}, kept=names - {"memory"})}, root)
 
 
 def save(files: dict[str, str], root: Path) -> None:
@@ -173,7 +172,7 @@ def scale(result: Result) -> dict[str, str]:
 def headline(ycsb: Results, slow: Results) -> str:
     def row(results: Results, peer: str, setting: str = "") -> list[str]:
         ratios = [ratios_to(results, peer, f"throughput {workload}") for workload in "ABCE"]
-        return [peer_name(results, peer) + setting, *(verdict(median(rounds)) for rounds in ratios)]
+        return [peer_name(results, peer) + setting, *map(verdict, ratios)]
 
     def worst(system: str) -> str:
         cases = [case for fault in ("kill A", "freeze A") for case in ycsb.ranked(fault, system)]
@@ -187,9 +186,10 @@ def headline(ycsb: Results, slow: Results) -> str:
     return "\n".join([*lines, f"With one node killed or frozen, the worst p99.9 latency is {tails}."])
 
 
-def verdict(factor: float) -> str:
-    word = "**slower**" if factor < 1 / NOISE else "**faster**" if factor > NOISE else "about level"
-    return f"{word}, {factor:.2f}\N{MULTIPLICATION SIGN}"
+def verdict(rounds: Sequence[float]) -> str:
+    """A store is faster only if it was in every round."""
+    word = "**slower**" if max(rounds) < 1 else "**faster**" if min(rounds) > 1 else "about level"
+    return f"{word}, {median(rounds):.2f}\N{MULTIPLICATION SIGN}"
 
 
 def ratio(rounds: Sequence[float]) -> str:

@@ -130,6 +130,11 @@ def test_every_table_of_the_scaling_report_is_generated_and_labelled():
         pages.scale(SCALE | {"output": "| one table |\n"})
 
 
+def test_a_verdict_needs_every_round():
+    assert pages.verdict([0.8, 0.9, 0.95]).startswith("**slower**, 0.90")
+    assert pages.verdict([0.8, 1.4, 2.1]).startswith("about level, 1.40")
+
+
 def section(ycsb, systems, omitted=None):
     def of_systems(found):
         return {system: found[system] for system in systems.split()}
@@ -163,9 +168,9 @@ def test_the_headline_and_the_chart_show_losses_and_the_worst_node(tmp_path):
     pages.write_memory(memory, tmp_path)
 
     readme, chart = ((tmp_path / name).read_text() for name in ("README.md", pages.CHART))
-    assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | about level, 1.11" in readme
+    assert "| Valkey 1.2 | **slower**, 0.25" in readme and "| etcd 1.2 | **faster**, 1.11" in readme
     assert (tmp_path / pages.RESULTS_PAGE).read_text() == written
-    assert "Other store: Cassandra 1.2" in written and "| 2.00 (2.00) |" in written and "about level" in written
+    assert "Other store: Cassandra 1.2" in written and "| 2.00 (2.00) |" in written and "**slower**" in written
     assert "2.0 ms on Quorate (7 operations failed), 1.0 ms on Valkey and 1,000 ms on etcd" in readme
     assert chart.count(">2.0*<") == chart.count(">1,000<") == 1
     assert chart.index("killed, worst") < chart.index(">1,000<") < chart.index("frozen, best")
