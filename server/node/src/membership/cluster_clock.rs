@@ -207,7 +207,8 @@ fn ping(known: &RingSnapshot, count: usize, turn: usize) {
     let mut gauges: Vec<_> = known.others().filter_map(|(index, _)| Some((index, responsive(index)?))).collect();
     let first = turn.checked_rem(gauges.len()).unwrap_or(0);
     gauges.rotate_left(first);
-    gauges.sort_by_key(|(index, gauge)| (gauge.health() != PeerHealth::Up, !known.is_partner(*index)));
+    // Other threads change a peer's health, and a sort panics if its keys change.
+    gauges.sort_by_cached_key(|(index, gauge)| (gauge.health() != PeerHealth::Up, !known.is_partner(*index)));
     gauges.iter().take(count).for_each(|(_, gauge)| gauge.request_ping());
 }
 
