@@ -108,7 +108,7 @@ pub struct Plan {
 }
 
 /// Plans the layout that follows `old`, or a first one. The same input gives the same plan everywhere; without a change
-/// it moves nothing. Takes milliseconds for a few nodes and well below a second for 10,000.
+/// it moves nothing. Takes milliseconds for a few nodes and about a second for 10,000.
 pub fn plan(old: Option<&Layout>, desired: &Desired) -> Result<Plan, PlanError> {
     plan_after(old.map(RingHistory::from), desired)
 }

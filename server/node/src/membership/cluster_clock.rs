@@ -13,6 +13,7 @@ use std::{
 use dynamo::{
     cluster_time::{ClusterTime, Reading, is_suspicious},
     ident::NodeId,
+    layout::NodeIndex,
     operation::{ErrorCode, Failure},
     tick::Tick,
 };
@@ -21,7 +22,7 @@ use schema::convert::ReplyHeader;
 use store::{Store, wall_clock};
 use tokio::{sync::Notify, time::timeout};
 
-use super::{Membership, PeerHealth, RingSnapshot};
+use super::{Membership, PeerGauge, PeerHealth, RingSnapshot};
 
 /// A sentinel for `system_origin` that matches no real clock, and so forces every request onto the slow path.
 const WAITING: i64 = i64::MIN;
@@ -207,9 +208,13 @@ fn ping(known: &RingSnapshot, count: usize, turn: usize) {
     let mut gauges: Vec<_> = known.others().filter_map(|(index, _)| Some((index, responsive(index)?))).collect();
     let first = turn.checked_rem(gauges.len()).unwrap_or(0);
     gauges.rotate_left(first);
-    // Other threads change a peer's health, and a sort panics if its keys change.
-    gauges.sort_by_cached_key(|(index, gauge)| (gauge.health() != PeerHealth::Up, !known.is_partner(*index)));
+    sort_for_pings(&mut gauges, |index| known.is_partner(index));
     gauges.iter().take(count).for_each(|(_, gauge)| gauge.request_ping());
+}
+
+/// Reads each peer's health once: other threads change it, and a sort panics if its keys change.
+fn sort_for_pings(gauges: &mut [(NodeIndex, &PeerGauge)], is_partner: impl Fn(NodeIndex) -> bool) {
+    gauges.sort_by_cached_key(|(index, gauge)| (gauge.health() != PeerHealth::Up, !is_partner(*index)));
 }
 
 fn peers(known: &RingSnapshot) -> impl Iterator<Item = NodeId> {
@@ -223,5 +228,30 @@ fn read_together() -> Reading {
         if reading.tick.since(before) <= 1 {
             return reading;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{NodeIndex, PeerGauge, PeerHealth, sort_for_pings};
+
+    #[test]
+    fn peers_are_sorted_for_pings_while_their_health_changes() {
+        let peers: Vec<PeerGauge> = (0..100).map(|_| PeerGauge::default()).collect();
+        for (at, peer) in peers.iter().enumerate() {
+            peer.set(if at % 3 == 0 { PeerHealth::Suspect } else { PeerHealth::Up });
+        }
+        let mut gauges: Vec<_> = (0..).map(NodeIndex).zip(&peers).collect();
+        // Like a worker's thread, this changes a peer's health just after the sort has read it.
+        let is_partner = |index: NodeIndex| {
+            let peer = &peers[usize::from(index.0)];
+            peer.suspect(peer.health() == PeerHealth::Up);
+            index.0.is_multiple_of(2)
+        };
+        sort_for_pings(&mut gauges, is_partner);
+
+        let mut expected: Vec<u16> = (0..100).collect();
+        expected.sort_by_key(|at| (at % 3 == 0, at % 2));
+        assert_eq!(gauges.iter().map(|(index, _)| index.0).collect::<Vec<_>>(), expected);
     }
 }
