@@ -188,7 +188,7 @@ def headline(ycsb: Results, slow: Results) -> str:
 
 def verdict(rounds: Sequence[float]) -> str:
     """A store is faster only if it was in every round."""
-    word = "**slower**" if max(rounds) < 1 else "**faster**" if min(rounds) > 1 else "about level"
+    word = "**slower**" if max(rounds) < 1 else "**faster**" if min(rounds) > 1 else "mixed"
     return f"{word}, {median(rounds):.2f}\N{MULTIPLICATION SIGN}"
 
 

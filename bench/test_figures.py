@@ -132,7 +132,7 @@ def test_every_table_of_the_scaling_report_is_generated_and_labelled():
 
 def test_a_verdict_needs_every_round():
     assert pages.verdict([0.8, 0.9, 0.95]).startswith("**slower**, 0.90")
-    assert pages.verdict([0.8, 1.4, 2.1]).startswith("about level, 1.40")
+    assert pages.verdict([0.8, 1.4, 2.1]).startswith("mixed, 1.40")
 
 
 def section(ycsb, systems, omitted=None):
