@@ -93,6 +93,7 @@ def test_a_node_does_not_start_beside_release_0_3_at_version_4(release: Path, tm
         n1, n2 = cluster.nodes
         operator = Operator(cluster)
         operator.run("kv", "put", "key", "value", "--level", "all", program=older)
+        assert "0.3.0" in operator.run("upgrade", "status", program=older), "the release's number was not replaced"
         assert "runs a release before 0.4.0, which can't run beside this one; nothing was changed" in refusal(n1)
         assert n2.is_running()
         n2.kill()
